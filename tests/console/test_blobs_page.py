@@ -41,8 +41,8 @@ def console(served) -> Iterator[Console]:
     served.check()
     with contextlib.closing(served.server.connect()) as resp:
         for bucket in resp.call("BLOB", "BUCKETS"):
-            while blobs := resp.call("BLOB", "LIST", bucket, "")[0]:
-                resp.pipeline([("BLOB", "DEL", bucket, blob[0]) for blob in blobs])
+            while blobs := resp.call("BLOB", "VERSIONS", bucket, "")[0]:
+                resp.pipeline([("BLOB", "DELVERSION", bucket, blob[0], blob[4]) for blob in blobs])
             resp.call("BLOB", "DROP", bucket)
 
 
@@ -345,3 +345,21 @@ def test_restricted_user_reads_and_shares_only_its_folder(console, s3):
     server.call("ACL", "DELUSER", "ann")
     with pytest.raises(urllib.error.HTTPError, match="403"):
         urllib.request.urlopen(link)
+
+
+def test_a_deleted_file_is_found_and_a_version_restored(console, s3):
+    s3.put_bucket_versioning(Bucket="files", VersioningConfiguration={"Status": "Enabled"})
+    first = s3.put_object(Bucket="files", Key=ODD, Body=b"first")["VersionId"]
+    s3.put_object(Bucket="files", Key=ODD, Body=b"second")
+    s3.put_object(Bucket="files", Key=ODD + "2", Body=b"other")
+    s3.delete_object(Bucket="files", Key=ODD)
+    page = console.open("#/blobs/files")
+    expect(names(page)).to_have_text([ODD + "2"])
+    page.get_by_label("Show deleted files").check()
+    expect(names(page)).to_have_text([ODD, ODD + "2"])
+    names(page).first.click()
+    versions = page.get_by_role("region", name="History").locator("tbody tr")
+    expect(versions).to_have_count(3)
+    press(versions.filter(has_text=first), "Restore")
+    expect(versions).to_have_count(4)
+    assert contents(s3)[ODD] == b"first"

@@ -34,6 +34,7 @@ NAMES = [
     b"wide-transactions",
     b"redis-8",
     b"amqp-permissions",
+    b"blob-versions",
 ]
 
 

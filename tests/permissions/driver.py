@@ -29,6 +29,7 @@ RULES = {
 # Stored values begin with SECRET. Names that no request mentions begin with CANARY, so only a listing can show them.
 SECRET, CANARY = "s3cr3t", "canary"
 
+CONFIGURATIONS = ("POLICY", "LIFECYCLE", "NOTIFICATION", "VERSIONING", "OBJECTLOCK")
 # Stored before each operation. `$name =` keeps the reply, which requests can use.
 DATA = f"""
 SET str {SECRET}; SET num 1; SET temp {SECRET} EX 9000; SET other x; RPUSH otherlist x
@@ -46,6 +47,7 @@ BLOB SETCONFIG files POLICY {{"Id":"{SECRET}","Statement":[]}}
 BLOB SETCONFIG files LIFECYCLE {{"Rules":[{{"Prefix":"{SECRET}","Status":"Enabled","Expiration":{{"Days":9}}}}]}}
 SET {CANARY}:key {SECRET}; HSET {CANARY}:hash f {SECRET}; ADDJOB {CANARY}:queue {SECRET} 0
 BLOB CREATE {CANARY}; BLOB PUT files {CANARY} {SECRET}; BLOB BEGIN files {CANARY}
+BLOB CREATE vault OBJECTLOCK; BLOB PUT vault a {SECRET} RETAIN GOVERNANCE 4000000000000 HOLD OFF
 """
 
 
@@ -123,8 +125,9 @@ class World:
     def reset(self) -> None:
         """Replaces all keys and blobs by `DATA`."""
         for bucket in self.call("BLOB", "BUCKETS"):
-            blobs = self.call("BLOB", "LIST", bucket, "")[0]
-            self.admin.pipeline([("BLOB", "DEL", bucket, blob[0]) for blob in blobs])
+            for name, _, _, _, version, *_ in self.call("BLOB", "VERSIONS", bucket, "")[0]:
+                hold = ("BLOB", "HOLD", bucket, name, "OFF", "VERSION", version)
+                self.admin.pipeline([hold, ("BLOB", "BYPASS", bucket, name, "DELVERSION", version)])
             self.call("BLOB", "DROP", bucket)
         self.call("FLUSHALL")
         self.store(DATA)
@@ -145,7 +148,8 @@ class World:
         queries.append(("AMQP", "TOPOLOGY", "amqp:topology"))
         for bucket in buckets:
             queries += [("BLOB", "SETTINGS", bucket), ("BLOB", "LIST", bucket, ""), ("BLOB", "UPLOADS", bucket, "")]
-            queries += [("BLOB", "GETCONFIG", bucket, kind) for kind in ("POLICY", "LIFECYCLE", "NOTIFICATION")]
+            queries += [("BLOB", "GETCONFIG", bucket, kind) for kind in CONFIGURATIONS]
+        queries.append(("BLOB", "HEAD", "vault", "a"))
         queries += [("BLOB", "HEAD", "files", "a"), ("BLOB", "PARTS", "files", "b", self.values["upload"])]
         return dict(zip(queries, self.admin.pipeline(queries), strict=True))
 

@@ -88,7 +88,7 @@ TABLE = {
         HUSTMQ|STAT queue; HUSTMQ|SUB topic 1; HUSTMQ|WAIT queue -1 1
         BLOB|FILES files ''; BLOB|GET files a; BLOB|HEAD files a; BLOB|LIST files ''; BLOB|OPEN files a
         BLOB|PARTS files b $upload; BLOB|SETTINGS files; BLOB|STAT files; BLOB|UPLOADS files ''
-        BLOB|GETCONFIG files POLICY
+        BLOB|GETCONFIG files POLICY; BLOB|VERSIONS files ''
         HUSTDB|ELEMENTS hash H 0 9 0 1024 VALUES; HUSTDB|GET str; HUSTDB|HGET hash f; HUSTDB|SGET set m
         HUSTDB|STAT hash; HUSTDB|ZGET zset m
     """,
@@ -140,6 +140,8 @@ TABLE = {
         HUSTMQ|SET queue MAX 9; HUSTMQ|ACK queue $token
         BLOB|ABORT files b $upload; BLOB|BEGIN files c; BLOB|COMMIT files b $upload; BLOB|CREATE new; BLOB|DEL files a
         BLOB|DROP empty; BLOB|FIELD files a x x; BLOB|PUT files a x; BLOB|SET files x x
+        BLOB|DELVERSION files a null; BLOB|HOLD vault a ON; BLOB|RETAIN vault a GOVERNANCE 4100000000000
+        BLOB|BYPASS vault a RETAIN NONE
         BLOB|DELCONFIG files POLICY; BLOB|SETCONFIG files POLICY '{"Statement":[]}'
         HUSTDB|DEL str 0; HUSTDB|HDEL hash f 0; HUSTDB|HINCRBY hash n 1 0 0; HUSTDB|HSET hash f x 0 0
         HUSTDB|LOGGED others r 1 DEL str 0; HUSTDB|LOGGED log r 1 DEL other 0; HUSTDB|PUT str x 0 0

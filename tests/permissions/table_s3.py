@@ -38,6 +38,8 @@ NEW_CORS = {"CORSConfiguration": {"CORSRules": [{"AllowedOrigins": ["*"], "Allow
 NEW_LIFECYCLE = {"LifecycleConfiguration": {"Rules": [{"Status": "Enabled", "Expiration": {"Days": 5}}]}}
 EVENTS = {"QueueConfigurations": [{"QueueArn": "arn:larder:sqs::0:otherq", "Events": ["s3:ObjectCreated:*"]}]}
 FOREIGN_EVENTS = {"QueueConfigurations": [{"QueueArn": "arn:larder:sqs::0:queue", "Events": ["s3:ObjectCreated:*"]}]}
+LOCKED = {"Bucket": "vault", "Key": "a"}
+DEFAULT_RETENTION = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}}
 
 TABLE = [
     # Without a login, the list is empty.
@@ -49,6 +51,13 @@ TABLE = [
     (READ, "get_object head_object get_object_acl get_object_tagging", OBJECT),
     (READ, "get_object_attributes", OBJECT | {"ObjectAttributes": ["ETag"]}),
     (READ, "list_parts", UPLOAD),
+    (READ, "get_bucket_accelerate_configuration get_bucket_logging get_bucket_request_payment", BUCKET),
+    (READ, "get_object_lock_configuration list_object_versions", {"Bucket": "vault"}),
+    (READ, "get_object_legal_hold get_object_retention", LOCKED),
+    (WRITE, "put_bucket_versioning", BUCKET | {"VersioningConfiguration": {"Status": "Enabled"}}),
+    (WRITE, "put_object_lock_configuration", {"Bucket": "vault", "ObjectLockConfiguration": DEFAULT_RETENTION}),
+    (WRITE, "put_object_legal_hold", LOCKED | {"LegalHold": {"Status": "ON"}}),
+    (WRITE, "put_object_retention", LOCKED | {"Retention": {}, "BypassGovernanceRetention": True}),
     (WRITE, "create_bucket", {"Bucket": "new"}),
     (WRITE, "delete_bucket", {"Bucket": "empty"}),
     (WRITE, "delete_bucket_cors delete_bucket_lifecycle delete_bucket_policy delete_bucket_tagging", BUCKET),
@@ -89,7 +98,10 @@ def client(port: int, user: str) -> Any:
 
 class S3(Protocol):
     name, ports = "s3", ("s3",)
-    rows = tuple(Row(name, access, request) for access, names, request in TABLE for name in names.split())
+    rows = (
+        *(Row(name, access, request) for access, names, request in TABLE for name in names.split()),
+        *(Row(f"get_bucket_{name}", READ, BUCKET, fails=True) for name in ("encryption", "replication", "website")),
+    )
 
     def operations(self, world: World) -> set[str]:
         return find_in_source("table.rs", r"(\w+): \w+Input -> \w+Output")

@@ -1,7 +1,7 @@
 //! What is stored about a blob, in the run that has its name.
 //!
 //! ```text
-//! record   bytes:varint modified_ms:varint etag:bytes parts:varint media_type:bytes fields:varint (name value)* body
+//! record   bytes:varint modified_ms:varint etag:bytes parts:varint media_type:bytes fields:varint (name value)* body [version]
 //! body     0 number:varint                       in the journal: see `keyspace::names`
 //!          1 count:varint (id:16 bytes:varint)*  in these files, one after the other
 //!          2 number:varint                       in many files: their list is in the journal, as a small body is
@@ -18,6 +18,7 @@
 //!
 //! Invariant: a record was written by `Record::encode`. Nothing from outside is ever decoded here.
 
+use crate::blob_version::Version;
 use base::codec::{put_bytes, put_varint};
 use base::number::format_i64;
 use base::{BlobFileId, Reader, TimeMs, Truncated};
@@ -74,9 +75,17 @@ pub struct Record {
     pub fields: Fields,
     /// Its bytes.
     pub body: Body,
+    /// Its version and its lock.
+    pub version: Version,
 }
 
 impl Record {
+    /// A record without bytes, an ETag or fields.
+    pub fn empty(modified: TimeMs) -> Record {
+        let (sum, media_type, fields, body) = (Vec::new(), Vec::new(), Fields::new(), Body::Files(Vec::new()));
+        Record { bytes: 0, modified, sum, parts: 0, media_type, fields, body, version: Version::default() }
+    }
+
     /// The ETag, without quotes.
     pub fn etag(&self) -> String {
         let mut text = Vec::new();
@@ -112,6 +121,7 @@ impl Record {
                 put_varint(&mut out, *number);
             }
         }
+        self.version.encode(&mut out);
         assert!(out.len() <= RECORD_BYTES_MAX, "its parts are limited");
         out
     }
@@ -131,7 +141,7 @@ impl Record {
             2 => Body::Listed(reader.varint()?),
             _ => return Err(Truncated),
         };
-        Ok(Record { bytes, modified, sum, parts, media_type, fields, body })
+        Ok(Record { bytes, modified, sum, parts, media_type, fields, body, version: Version::read(reader)? })
     }
 }
 
@@ -216,12 +226,15 @@ pub fn read_files(reader: &mut Reader<'_>) -> Result<Vec<(BlobFileId, u64)>, Tru
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::blob_version::{Lock, Retention, RetentionMode};
 
     #[test]
     fn a_record_reads_back() {
         let body = Body::Files((0..RECORD_FILES_MAX).map(|id| (BlobFileId([id as u8; 16]), u64::MAX)).collect());
         let property = (b":x".to_vec(), vec![b'v'; PROPERTIES_BYTES_MAX - 2]);
         let fields = vec![(vec![b'n'; 40], vec![b'v'; META_BYTES_MAX - 140]), property];
+        let retention = Some(Retention { mode: RetentionMode::Compliance, until: TimeMs(i64::MAX) });
+        let (superseded, lock) = (Some(TimeMs(5)), Lock { retention, hold: Some(false) });
         let large = Record {
             bytes: u64::MAX,
             modified: TimeMs(i64::MAX),
@@ -230,9 +243,10 @@ mod tests {
             media_type: vec![b't'; 100],
             fields,
             body,
+            version: Version { number: u64::MAX, has_id: true, is_marker: false, superseded, lock },
         };
         assert_eq!(Record::decode(&large.encode()), large);
-        let listed = Record { body: Body::Listed(9), ..large.clone() };
+        let listed = Record { body: Body::Listed(9), version: Version::default(), ..large.clone() };
         assert_eq!(Record::decode(&listed.encode()), listed);
         let small = Record { parts: 0, sum: vec![1, 2], body: Body::Small(7), ..large };
         assert_eq!((Record::decode(&small.encode()), small.etag()), (small.clone(), "0102".to_owned()));

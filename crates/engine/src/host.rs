@@ -226,6 +226,11 @@ pub trait Host: UndoMemory + Send + Sync {
         true
     }
 
+    /// Whether the feature `blob-versions` is enabled.
+    fn has_blob_versions(&self) -> bool {
+        true
+    }
+
     /// Whether `json-dialect` is `redis`.
     fn has_redis_dialect(&self) -> bool {
         self.setting("json-dialect").is_some_and(|dialect| dialect == "redis")

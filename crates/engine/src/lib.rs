@@ -47,6 +47,7 @@
 //! | `declared.rs`    | protects the queues that AMQP has declared              |
 //! | `bounds.rs`      | limits that routing and the protocols need, too         |
 //! | `blob_record.rs` | the stored record of a blob                             |
+//! | `blob_version.rs` | the version and the lock in that record                |
 //! | `job_properties.rs` | the AMQP properties of a job, as JSON                |
 //!
 //! The folders have what every command needs, with their own commands: users, connections, messages, quotas and scripts.
@@ -60,6 +61,7 @@ pub mod acl;
 pub mod across;
 mod admission;
 pub mod blob_record;
+pub mod blob_version;
 pub mod bounds;
 pub mod call;
 mod catching;

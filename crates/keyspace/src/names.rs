@@ -4,9 +4,11 @@
 //! ```text
 //! database of names     {bucket}b                  properties of the bucket, a string
 //!                       {bucket}c                  its settings, a string
+//!                       {bucket}n<first>           a run of names, each with the number of its `null` version
 //!                       {bucket}o<first>           a run of blobs: names from `first` up to the next run
 //!                       {bucket}p<upload:16><first>  a run of the parts of an upload, by number
 //!                       {bucket}u<first>           a run of uploads without a name: name, 0, id of 16 bytes
+//!                       {bucket}v<first>           a run of earlier versions and delete markers: see `version_entry`
 //!                       {ACCESSKEY}k               an access key of the S3 API, a string
 //!                       {PLACEMENT}s               the number of copies of a blob file in a cluster, an integer; 0 means all
 //! database of bodies    {bucket}<number:8>         the bytes of a small blob, or the list of a large one's files: strings
@@ -79,13 +81,21 @@ pub enum List<'b> {
     Parts(&'b [u8], BlobFileId),
     /// Its unfinished multipart uploads.
     Uploads(&'b [u8]),
+    /// Its versions that are not current, and its delete markers.
+    Versions(&'b [u8]),
+    /// The numbers of the `null` versions among those. Its records are not those of blobs.
+    Nulls(&'b [u8]),
 }
 
 impl<'b> List<'b> {
     /// The bucket.
     pub fn bucket(self) -> &'b [u8] {
         match self {
-            List::Blobs(bucket) | List::Parts(bucket, _) | List::Uploads(bucket) => bucket,
+            List::Blobs(bucket)
+            | List::Parts(bucket, _)
+            | List::Uploads(bucket)
+            | List::Versions(bucket)
+            | List::Nulls(bucket) => bucket,
         }
     }
 
@@ -95,8 +105,28 @@ impl<'b> List<'b> {
             List::Blobs(bucket) => key_of(bucket, &[b"o", first]),
             List::Parts(bucket, upload) => key_of(bucket, &[b"p", &upload.0, first]),
             List::Uploads(bucket) => key_of(bucket, &[b"u", first]),
+            List::Versions(bucket) => key_of(bucket, &[b"v", first]),
+            List::Nulls(bucket) => key_of(bucket, &[b"n", first]),
         }
     }
+}
+
+/// A name as it begins an entry of [`List::Versions`]: each zero byte is followed by 0xff. That keeps the order and the prefixes.
+pub fn escaped(name: &[u8]) -> Vec<u8> {
+    name.split(|byte| *byte == 0).collect::<Vec<_>>().join(&[0, 0xff][..])
+}
+
+/// The entry of a version: its [`escaped`] name, two zero bytes, and its inverted number, so that the newest comes first.
+pub fn version_entry(name: &[u8], number: u64) -> Vec<u8> {
+    [&escaped(name)[..], &[0, 0], &(!number).to_be_bytes()].concat()
+}
+
+/// The name and the number in a [`version_entry`].
+pub fn split_version_entry(entry: &[u8]) -> Option<(Vec<u8>, u64)> {
+    let (escaped, number) = entry.split_last_chunk()?;
+    let (mut name, mut last) = (escaped.strip_suffix(&[0, 0])?.to_vec(), 1);
+    name.retain(|byte| std::mem::replace(&mut last, *byte) != 0);
+    Some((name, !u64::from_be_bytes(*number)))
 }
 
 fn key_of(bucket: &[u8], rest: &[&[u8]]) -> Vec<u8> {
@@ -132,10 +162,19 @@ pub(crate) fn owner_of(key: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&inner[..end], &inner[end + 1..]))
 }
 
-/// The bucket that a run's key belongs to. `None` if the key is not that of a run.
+/// The bucket that a run's key belongs to. `None` if the key is not that of a run with records of blobs.
 pub fn bucket_of_run(key: &[u8]) -> Option<&[u8]> {
     let (bucket, rest) = owner_of(key)?;
-    matches!(rest.first(), Some(b'o' | b'p' | b'u')).then_some(bucket)
+    matches!(rest.first(), Some(b'o' | b'p' | b'u' | b'v')).then_some(bucket)
+}
+
+/// The name that an entry of the run with this key stands for, in a message.
+pub fn name_in_run(key: &[u8], entry: &[u8]) -> String {
+    let is_version = owner_of(key).is_some_and(|(_, rest)| rest.starts_with(b"v"));
+    match split_version_entry(entry).filter(|_| is_version) {
+        Some((name, _)) => format!("{} (an earlier version)", String::from_utf8_lossy(&name)),
+        None => String::from_utf8_lossy(entry).into_owned(),
+    }
 }
 
 /// Whether this key in the database of names belongs to a bucket, not to an access key.
@@ -156,6 +195,15 @@ mod tests {
         for name in ["", "ab", "-ab", "ab.", "aBc", "a}c", "a/c", &"a".repeat(64)] {
             assert!(!is_bucket_name(name.as_bytes()), "{name}");
         }
+    }
+
+    #[test]
+    fn versions_are_ordered_by_name_and_then_newest_first() {
+        let names: [&[u8]; 6] = [b"a", b"a\0", b"a\0\0", b"a\0\xff", b"a\x01", b"a\xff"];
+        let versions = names.iter().flat_map(|name| [u64::MAX, 256, 1, 0].map(|number| (name.to_vec(), number)));
+        let entries: Vec<_> = versions.clone().map(|(name, number)| version_entry(&name, number)).collect();
+        assert!(entries.is_sorted());
+        assert!(entries.iter().filter_map(|entry| split_version_entry(entry)).eq(versions));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use journal::{Offline, Position, Record, RecordKind, SegmentId};
 use keyspace::effect::Effect;
 use keyspace::effect::run::RunChange;
 use keyspace::entry::{EntryRef, Stored};
-use keyspace::names::{body_key, bucket_of_run};
+use keyspace::names::{body_key, bucket_of_run, name_in_run};
 use keyspace::run::Run;
 use keyspace::{BODIES_DB, NAMES_DB, Partition, Spilled, Value, batch, checkpoint, fetch};
 use replication::{Entries, LogEnd};
@@ -49,6 +49,9 @@ struct Tail {
     /// The files that were named, each with its blob if that is known.
     kept: BTreeMap<BlobFileId, Named>,
     dropped: BTreeSet<BlobFileId>,
+    /// The records whose list of files an earlier batch has stored, by the key of that list. Each has its run's key and its entry. A
+    /// checkpoint may lack such a record, because versions move between runs.
+    listed: BTreeMap<Vec<u8>, [Vec<u8>; 3]>,
 }
 
 /// The blob that a file belongs to.
@@ -217,6 +220,11 @@ impl Check {
                 put_files(&mut files, entry.key(), name, (self.files_of)(record, &mut list));
             }
         });
+        for (list_key, [key, name, record]) in &self.tail.listed {
+            put_files(&mut files, key, name, (self.files_of)(record, &mut |_| self.body(&partition, list_key)));
+        }
+        files.sort_unstable_by_key(|(id, _)| *id);
+        files.dedup_by_key(|(id, _)| *id);
         for (id, named) in files {
             if !self.tail.kept.contains_key(&id) {
                 self.file(id, &named, false);
@@ -292,12 +300,21 @@ impl Tail {
             return;
         }
         for batch in batch::batches(&record.head, record.body).iter().flatten() {
-            let (mut reader, mut files) = (Reader::new(batch.effects), Vec::new());
+            let (mut reader, mut files, mut bodies) = (Reader::new(batch.effects), Vec::new(), BTreeMap::new());
             while !reader.is_empty() {
                 match Effect::decode(&mut reader) {
+                    Ok((BODIES_DB, Effect::PutString { key, value, .. })) => _ = bodies.insert(key, value),
                     Ok((_, Effect::Run { key, change: RunChange::Put { name, record } })) => {
-                        // If the file list is stored separately, the files were named part by part, in other records.
-                        put_files(&mut files, key, name, files_of(record, &mut |_| None));
+                        let Some(bucket) = bucket_of_run(key) else { continue };
+                        let mut list = |number| {
+                            let list_key = body_key(bucket, number);
+                            let found = bodies.get(&list_key[..]).map(|list| list.to_vec());
+                            if found.is_none() {
+                                self.listed.insert(list_key, [key, name, record].map(<[u8]>::to_vec));
+                            }
+                            found
+                        };
+                        put_files(&mut files, key, name, files_of(record, &mut list));
                     }
                     Ok((_, Effect::BlobFiles { kept, dropped })) => {
                         self.kept.extend(kept.file_ids().map(|id| (id, Named::default())));
@@ -316,7 +333,7 @@ impl Tail {
 fn put_files(out: &mut Vec<(BlobFileId, Named)>, key: &[u8], name: &[u8], files: Option<Vec<(BlobFileId, u64)>>) {
     let bucket = bucket_of_run(key).unwrap_or_default();
     for (id, bytes) in files.unwrap_or_default() {
-        let name = format!("{}/{}", String::from_utf8_lossy(bucket), String::from_utf8_lossy(name));
+        let name = format!("{}/{}", String::from_utf8_lossy(bucket), name_in_run(key, name));
         out.push((id, Named { name, bytes: Some(bytes) }));
     }
 }

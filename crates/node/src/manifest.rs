@@ -91,6 +91,8 @@ negotiated_features! {
     REDIS_8 = 27, "redis-8";
     /// Users may have RabbitMQ's tags and permissions. The AMQP topology may contain negative delivery limits and consumer timeouts.
     AMQP_PERMISSIONS = 28, "amqp-permissions";
+    /// Buckets may have versioning and object lock, and so earlier versions, delete markers and locks.
+    BLOB_VERSIONS = 29, "blob-versions";
 }
 
 const _: () = assert!(

@@ -354,6 +354,10 @@ impl Host for Server {
         crate::memory::page_read_bytes_max(self)
     }
 
+    fn has_blob_versions(&self) -> bool {
+        self.main().node.features.is_enabled(node::manifest::Features::BLOB_VERSIONS)
+    }
+
     fn has_redis_8(&self) -> bool {
         self.main().node.features.is_enabled(node::manifest::Features::REDIS_8)
     }

@@ -18,14 +18,23 @@ pub fn status_of(error: &ErrorReply) -> u16 {
     use ErrorCode as Code;
     match error.code() {
         Code::NoAuth | Code::WrongPass => 401,
-        Code::NoPerm => 403,
-        Code::NoBlob | Code::NoBucket | Code::NoGroup | Code::NoJob | Code::NoScript | Code::NoUpload => 404,
+        Code::Locked | Code::NoPerm => 403,
+        Code::Marker
+        | Code::NoBlob
+        | Code::NoBucket
+        | Code::NoGroup
+        | Code::NoJob
+        | Code::NoScript
+        | Code::NoUpload
+        | Code::NoVersion => 404,
         Code::ExecAbort if error.cause().is_some_and(|cause| status_of(&cause) == 507) => 507,
         Code::BucketExists
+        | Code::BucketState
         | Code::BusyGroup
         | Code::BusyKey
         | Code::ExecAbort
         | Code::InProgress
+        | Code::NoLock
         | Code::NoPart
         | Code::NotBusy
         | Code::NotEmpty

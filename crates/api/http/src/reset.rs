@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Deliberately not: atomic. It also keeps what a test suite sets up once: connections, users, access keys, virtual hosts,
-//! scripts, functions and settings.
+//! scripts, functions and settings. It overrides the locks that an administrator can override, and fails at one in compliance mode.
 
 use crate::auth::AuthResult;
 use crate::context::{RequestContext, has_v1};
@@ -72,14 +72,19 @@ async fn reset(broker: &Arc<Broker>) -> Result<bool, CallError> {
 async fn drop_bucket(executor: &mut Executor, bucket: &[u8]) -> Result<(), CallError> {
     // A queue that refuses the notifications would refuse the deletions.
     executor.call(&[b"BLOB", b"DELCONFIG", bucket, b"NOTIFICATION"]).await?;
+    let has_lock = executor.query(&[b"BLOB", b"GETCONFIG", bucket, b"OBJECTLOCK"]).await?.as_bytes().is_some();
     loop {
-        let page = executor.query(&[b"BLOB", b"LIST", bucket, b""]).await?;
-        let blobs = page.elements().first().map_or(&[][..], Value::elements);
-        if blobs.is_empty() {
+        let page = executor.query(&[b"BLOB", b"VERSIONS", bucket, b""]).await?;
+        let versions = page.elements().first().map_or(&[][..], Value::elements);
+        if versions.is_empty() {
             return executor.call(&[b"BLOB", b"DROP", bucket]).await.map(drop);
         }
-        for name in blobs.iter().filter_map(|blob| blob.elements().first()?.as_bytes()) {
-            executor.call(&[b"BLOB", b"DEL", bucket, name]).await?;
+        for version in versions.iter().map(Value::elements) {
+            let (name, id, is_marker) = (version[0].to_bytes(), version[4].to_bytes(), version[6].integer() == 1);
+            if has_lock && !is_marker {
+                executor.call(&[b"BLOB", b"HOLD", bucket, &name, b"OFF", b"VERSION", &id]).await?;
+            }
+            executor.call(&[b"BLOB", b"BYPASS", bucket, &name, b"DELVERSION", &id]).await?;
         }
     }
 }

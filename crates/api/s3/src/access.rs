@@ -4,7 +4,7 @@
 //! They must also allow the key `bucket/name`, except in three cases:
 //!
 //! - The bucket's policy allows the request (`policy.rs`). If it denies the request, nothing else counts.
-//! - A canned ACL makes the bucket or object public.
+//! - A canned ACL makes the bucket or object public. That never includes an earlier version, or a lock.
 //! - The user owns the bucket. A user without any key pattern may also create buckets, like an S3 account.
 //!
 //! Deliberately not here: ACL grants for single users. Policies and ACL SETUSER replace them.
@@ -14,9 +14,10 @@
 
 use crate::address::Address;
 use crate::api::{Api, bad_request};
+use crate::versions::{Target, is_absence};
 use crate::{root_key, test_keys};
 use base::TimeMs;
-use commands::blobs::policy::Decision;
+use commands::blobs::policy::{Decision, implied_subcommands};
 use engine::Session;
 use engine::acl::Account;
 use s3s::auth::{S3Auth, SecretKey};
@@ -187,6 +188,10 @@ impl Api {
     pub(super) async fn authorize(&self, need: RequiredAccess<'_>, args: &[&[u8]]) -> S3Result<Arc<Account>> {
         let requester = self.requester();
         let (RequiredAccess::Owner(bucket) | RequiredAccess::List(bucket) | RequiredAccess::Write(bucket)) = need;
+        for subcommand in implied_subcommands(args) {
+            let implied = [args[0], subcommand.as_bytes(), args[2], args[3], b""];
+            Box::pin(self.authorize(RequiredAccess::Owner(bucket), &implied)).await?;
+        }
         if let Some(account) = requester.account.as_ref().filter(|account| self.may(account, args)) {
             self.ensure_not_denied(bucket, args).await?;
             return Ok(Arc::clone(account));
@@ -233,9 +238,20 @@ impl Api {
     }
 
     /// Creates a bucket, which the requester then owns.
-    pub(super) async fn create_bucket(&self, bucket: &str, acl: &str, tags: &str, is_enforced: bool) -> S3Result<()> {
+    pub(super) async fn create_bucket(
+        &self,
+        bucket: &str,
+        acl: &str,
+        tags: &str,
+        is_enforced: bool,
+        has_lock: bool,
+    ) -> S3Result<()> {
         let Some(account) = self.requester().account else { return Err(s3_error!(AccessDenied)) };
         let mut args: Vec<&[u8]> = vec![b"BLOB", b"CREATE", bucket.as_bytes(), b"acl", acl.as_bytes()];
+        if has_lock {
+            self.ensure_versions_available()?;
+            args.insert(3, b"OBJECTLOCK");
+        }
         // The root key is not a user, so its buckets have no owner.
         if !Arc::ptr_eq(&account, root()) {
             args.extend([b"owner", account.name()]);
@@ -295,36 +311,40 @@ impl Api {
 
     /// The error for a failed conditional write: `NoSuchKey` if the object does not exist, and otherwise `error`.
     pub(super) async fn precondition_error(&self, bucket: &str, key: &str, error: S3Error) -> S3Error {
-        match self.open(bucket, key).await {
+        match self.open(Target::current(bucket, key)).await {
             Err(absent) if *error.code() == S3ErrorCode::PreconditionFailed => absent,
             _ => error,
         }
     }
 
     /// Opens an object that the requester may read.
-    pub(super) async fn open(&self, bucket: &str, key: &str) -> S3Result<BlobInfo> {
-        let (requester, args) = (self.requester(), [&b"BLOB"[..], b"OPEN", bucket.as_bytes(), key.as_bytes()]);
-        if let Some(account) = requester.account.as_ref().filter(|account| self.may(account, &args)) {
-            self.ensure_not_denied(bucket, &args).await?;
-            return Ok(BlobInfo::of(&self.call_as(account, &args).await?));
+    pub(super) async fn open(&self, Target { bucket, key, version }: Target<'_>) -> S3Result<BlobInfo> {
+        let id = version.unwrap_or_default().as_bytes();
+        let args: [&[u8]; 6] = [b"BLOB", b"OPEN", bucket.as_bytes(), key.as_bytes(), b"VERSION", id];
+        let (requester, args) = (self.requester(), &args[..if version.is_some() { 6 } else { 4 }]);
+        if let Some(account) = requester.account.as_ref().filter(|account| self.may(account, args)) {
+            self.ensure_not_denied(bucket, args).await?;
+            return Ok(BlobInfo::of(&self.call_as(account, args).await?));
         }
-        if !self.may_if_public(&requester, &args) {
-            return Err(self.denial(&args).await);
+        if !self.may_if_public(&requester, args) {
+            return Err(self.denial(args).await);
         }
         let settings = self.current_settings(bucket).await?;
         let is_granted =
-            self.is_granted(bucket, &settings, &args).await? || self.owner_may(bucket, &settings, &args).await?;
+            self.is_granted(bucket, &settings, args).await? || self.owner_may(bucket, &settings, args).await?;
         let is_open = |acl: Option<&str>| is_granted || (has_acls(&settings) && is_public(acl, !requester.is_signed));
         let may_list = is_granted
             || match self.decide(bucket, &settings, &[b"BLOB", b"LIST", bucket.as_bytes(), key.as_bytes()]).await? {
                 Decision::Neither => is_open(settings.get("acl").map(String::as_str)),
                 decision => decision == Decision::Allow,
             };
-        match self.call_as(root(), &args).await.map(|reply| BlobInfo::of(&reply)) {
-            Ok(found) if is_open(found.property("acl").as_deref()) => Ok(found),
+        match self.call_as(root(), args).await.map(|reply| BlobInfo::of(&reply)) {
+            Ok(found) if is_granted || (found.version.is_current() && is_open(found.property("acl").as_deref())) => {
+                Ok(found)
+            }
             // Only a client that may list the bucket learns that there is no such object.
-            Err(error) if may_list || *error.code() != S3ErrorCode::NoSuchKey => Err(error),
-            _ => Err(self.denial(&args).await),
+            Err(error) if may_list || !is_absence(&error) => Err(error),
+            _ => Err(self.denial(args).await),
         }
     }
 }

@@ -4,10 +4,10 @@
 
 use crate::api::{Api, map_error};
 use crate::forms::Form;
-use crate::objects::ensure_version;
 use crate::options;
 use crate::query::Query;
 use crate::signature::Signing;
+use crate::versions::{ensure_no_version, takes_version};
 use crate::withheld::Withheld;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
@@ -42,7 +42,7 @@ impl Admission {
         let signing =
             withheld.map_or_else(|| Signing::of(headers, &query, form.is_some()), |withheld| withheld.signing);
         options::check(operation, request.method(), headers, &query, signing)?;
-        ensure_version(query.get("versionId"))?;
+        ensure_no_version(query.get("versionId").filter(|_| !takes_version(operation)))?;
         let expected = match &form {
             Some(form) => {
                 form.check_options()?;

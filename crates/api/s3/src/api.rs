@@ -159,13 +159,17 @@ async fn wait_committed(executor: &mut Executor) -> S3Result<()> {
 pub(super) fn map_error(error: &ErrorReply) -> S3Error {
     let code = match error.code() {
         ErrorCode::BucketExists => S3ErrorCode::BucketAlreadyExists,
+        ErrorCode::BucketState => S3ErrorCode::InvalidBucketState,
+        ErrorCode::Marker => S3ErrorCode::MethodNotAllowed,
         ErrorCode::NoBlob => S3ErrorCode::NoSuchKey,
         ErrorCode::NoBucket => S3ErrorCode::NoSuchBucket,
         ErrorCode::NoFile => no_such_file(),
+        ErrorCode::NoLock => S3ErrorCode::InvalidRequest,
         ErrorCode::NoPart => S3ErrorCode::InvalidPart,
-        ErrorCode::NoPerm | ErrorCode::NoAuth => S3ErrorCode::AccessDenied,
+        ErrorCode::Locked | ErrorCode::NoPerm | ErrorCode::NoAuth => S3ErrorCode::AccessDenied,
         ErrorCode::NotEmpty => S3ErrorCode::BucketNotEmpty,
         ErrorCode::NoUpload => S3ErrorCode::NoSuchUpload,
+        ErrorCode::NoVersion => S3ErrorCode::NoSuchVersion,
         ErrorCode::Precondition => S3ErrorCode::PreconditionFailed,
         ErrorCode::Throttled => S3ErrorCode::SlowDown,
         ErrorCode::Quota => {
@@ -204,6 +208,14 @@ impl ArgsBuilder {
 
     pub fn add(&mut self, arg: impl AsRef<[u8]>) -> &mut ArgsBuilder {
         self.0.push(arg.as_ref().to_vec());
+        self
+    }
+
+    /// Adds an option, unless its value is absent or empty.
+    pub fn option(&mut self, keyword: &str, value: Option<&str>) -> &mut ArgsBuilder {
+        if let Some(value) = value.filter(|value| !value.is_empty()) {
+            self.add(keyword).add(value);
+        }
         self
     }
 

@@ -1,23 +1,25 @@
 //! Buckets and their settings: owner, tags and ACLs.
 
 use crate::access::{OWNER_ENFORCED, RequiredAccess, creation_time, is_public};
-use crate::api::{Api, ArgsBuilder, bad_request};
+use crate::api::{Api, bad_request};
 use crate::checksums::PART_CHECKSUMS_BYTES_MAX;
 use crate::listing::owner_named;
 use crate::objects::timestamp;
 use crate::properties::{tagging, tags_text};
+use crate::versions::Target;
 use crate::xml_body;
+use commands::blobs::config::ConfigKind;
 use s3s::dto::{
     AccessControlPolicy, Bucket, BucketCannedACL, CreateBucketInput, CreateBucketOutput, DeleteBucketInput,
     DeleteBucketOutput, DeleteBucketTaggingInput, DeleteBucketTaggingOutput, DeleteObjectTaggingInput,
     DeleteObjectTaggingOutput, GetBucketAclInput, GetBucketAclOutput, GetBucketLocationInput, GetBucketLocationOutput,
-    GetBucketTaggingInput, GetBucketTaggingOutput, GetBucketVersioningInput, GetBucketVersioningOutput,
-    GetObjectAclInput, GetObjectAclOutput, GetObjectTaggingInput, GetObjectTaggingOutput, Grant, Grantee,
-    HeadBucketInput, HeadBucketOutput, ListBucketsInput, ListBucketsOutput, ObjectCannedACL, Owner, Permission,
-    PutBucketAclInput, PutBucketAclOutput, PutBucketTaggingInput, PutBucketTaggingOutput, PutObjectAclInput,
-    PutObjectAclOutput, PutObjectTaggingInput, PutObjectTaggingOutput, Type,
+    GetBucketTaggingInput, GetBucketTaggingOutput, GetObjectAclInput, GetObjectAclOutput, GetObjectTaggingInput,
+    GetObjectTaggingOutput, Grant, Grantee, HeadBucketInput, HeadBucketOutput, ListBucketsInput, ListBucketsOutput,
+    ObjectCannedACL, Owner, Permission, PutBucketAclInput, PutBucketAclOutput, PutBucketTaggingInput,
+    PutBucketTaggingOutput, PutObjectAclInput, PutObjectAclOutput, PutObjectTaggingInput, PutObjectTaggingOutput, Type,
 };
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use wire::value::Value;
 
 /// The region that the server reports for every bucket.
 pub const REGION: &str = "us-east-1";
@@ -122,7 +124,8 @@ pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Resul
     if is_enforced && !acl.is_empty() {
         return Err(bad_request("InvalidBucketAclWithObjectOwnership", "a bucket with BucketOwnerEnforced has no ACL"));
     }
-    match api.create_bucket(&input.bucket, acl, &tags, is_enforced).await {
+    let has_lock = input.object_lock_enabled_for_bucket == Some(true);
+    match api.create_bucket(&input.bucket, acl, &tags, is_enforced, has_lock).await {
         Ok(()) => {}
         Err(error) if *error.code() == S3ErrorCode::BucketAlreadyExists => {
             // Creating one's own bucket again changes nothing.
@@ -131,10 +134,11 @@ pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Resul
                 return Err(error);
             }
             let setting = |name: &str| settings.get(name).map_or("", String::as_str);
-            if setting("acl") != acl || (!tags.is_empty() && setting("tags") != tags) {
+            let lacks_lock = has_lock && !settings.contains_key(ConfigKind::ObjectLock.row());
+            if lacks_lock || setting("acl") != acl || (!tags.is_empty() && setting("tags") != tags) {
                 return Err(s3_error!(
                     BucketAlreadyOwnedByYou,
-                    "you already own this bucket; it keeps its ACL and tags"
+                    "you already own this bucket; it keeps its ACL, tags and object lock"
                 ));
             }
         }
@@ -154,7 +158,7 @@ pub async fn delete(api: &Api, request: S3Request<DeleteBucketInput>) -> S3Resul
 
 pub async fn head(api: &Api, request: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {
     let bucket = request.input.bucket;
-    api.run(RequiredAccess::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
+    api.stat(&bucket).await?;
     Ok(S3Response::new(HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() }))
 }
 
@@ -163,17 +167,8 @@ pub async fn location(
     request: S3Request<GetBucketLocationInput>,
 ) -> S3Result<S3Response<GetBucketLocationOutput>> {
     let bucket = request.input.bucket;
-    api.run(RequiredAccess::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
+    api.stat(&bucket).await?;
     Ok(S3Response::new(GetBucketLocationOutput { location_constraint: None }))
-}
-
-pub async fn versioning(
-    api: &Api,
-    request: S3Request<GetBucketVersioningInput>,
-) -> S3Result<S3Response<GetBucketVersioningOutput>> {
-    let bucket = request.input.bucket;
-    api.run(RequiredAccess::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
-    Ok(S3Response::new(GetBucketVersioningOutput::default()))
 }
 
 pub async fn list(api: &Api, request: S3Request<ListBucketsInput>) -> S3Result<S3Response<ListBucketsOutput>> {
@@ -188,9 +183,7 @@ pub async fn list(api: &Api, request: S3Request<ListBucketsInput>) -> S3Result<S
     let mut buckets = Vec::new();
     for name in names {
         // A bucket that was deleted meanwhile is left out.
-        let Ok(stat) = api.run(RequiredAccess::List(&name), &[b"BLOB", b"STAT", name.as_bytes()]).await else {
-            continue;
-        };
+        let Ok(stat) = api.stat(&name).await else { continue };
         let created = creation_time(&stat);
         buckets.push(Bucket { bucket_region: None, creation_date: created.map(timestamp), name: Some(name) });
     }
@@ -200,6 +193,11 @@ pub async fn list(api: &Api, request: S3Request<ListBucketsInput>) -> S3Result<S
 }
 
 impl Api {
+    /// Runs BLOB STAT, which needs the permission to list the bucket.
+    pub(super) async fn stat(&self, bucket: &str) -> S3Result<Value> {
+        self.run(RequiredAccess::List(bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await
+    }
+
     /// Changes a setting of a bucket.
     pub(super) async fn set(&self, bucket: &str, name: &str, value: &str) -> S3Result<()> {
         let args: [&[u8]; 5] = [b"BLOB", b"SET", bucket.as_bytes(), name.as_bytes(), value.as_bytes()];
@@ -212,10 +210,10 @@ impl Api {
         Ok(self.settings(bucket).await?.remove(name))
     }
 
-    async fn set_field(&self, bucket: &str, key: &str, name: &str, value: &str) -> S3Result<()> {
-        let mut args = ArgsBuilder::blob("FIELD", bucket, key);
-        args.add(name).add(value);
-        self.run(RequiredAccess::Owner(bucket), &args.slices()).await.map(drop)
+    async fn set_field(&self, target: Target<'_>, name: &str, value: &str) -> S3Result<()> {
+        self.run(RequiredAccess::Owner(target.bucket), &target.command("FIELD", &[name, value]).slices())
+            .await
+            .map(drop)
     }
 }
 
@@ -236,8 +234,8 @@ pub async fn put_acl(api: &Api, request: S3Request<PutBucketAclInput>) -> S3Resu
 }
 
 pub async fn object_acl(api: &Api, request: S3Request<GetObjectAclInput>) -> S3Result<S3Response<GetObjectAclOutput>> {
-    let GetObjectAclInput { bucket, key, .. } = request.input;
-    let acl = api.open(&bucket, &key).await?.property("acl");
+    let GetObjectAclInput { bucket, key, version_id, .. } = request.input;
+    let acl = api.open(api.target(&bucket, &key, version_id.as_deref()).await?).await?.property("acl");
     let owner = of_owner(api.settings(&bucket).await?.get("owner"));
     let grants = Some(grants(acl.as_deref(), &owner));
     Ok(S3Response::new(GetObjectAclOutput { grants, owner: Some(owner), request_charged: None }))
@@ -251,7 +249,7 @@ pub async fn put_object_acl(
     let owner = api.owner_of(&input.bucket).await?.id.unwrap_or_default();
     let acl = requested(input.acl.as_ref().map(ObjectCannedACL::as_str), input.access_control_policy.as_ref(), &owner)?;
     api.ensure_acl_applies(&input.bucket, acl).await?;
-    api.set_field(&input.bucket, &input.key, ":acl", acl).await?;
+    api.set_field(api.target(&input.bucket, &input.key, input.version_id.as_deref()).await?, ":acl", acl).await?;
     Ok(S3Response::new(PutObjectAclOutput::default()))
 }
 
@@ -285,29 +283,34 @@ pub async fn object_tags(
     api: &Api,
     request: S3Request<GetObjectTaggingInput>,
 ) -> S3Result<S3Response<GetObjectTaggingOutput>> {
-    let blob = api.open(&request.input.bucket, &request.input.key).await?;
+    let GetObjectTaggingInput { bucket, key, version_id, .. } = request.input;
+    let blob = api.open(api.target(&bucket, &key, version_id.as_deref()).await?).await?;
     let tag_set = tagging(blob.property("tags").as_deref()).tag_set;
-    Ok(S3Response::new(GetObjectTaggingOutput { tag_set, version_id: None }))
+    Ok(S3Response::new(GetObjectTaggingOutput { tag_set, version_id: api.version_id(&bucket, &blob).await }))
 }
 
 pub async fn put_object_tags(
     api: &Api,
     request: S3Request<PutObjectTaggingInput>,
 ) -> S3Result<S3Response<PutObjectTaggingOutput>> {
-    let PutObjectTaggingInput { bucket, key, tagging, .. } = request.input;
+    let PutObjectTaggingInput { bucket, key, tagging, version_id, .. } = request.input;
+    let target = api.target(&bucket, &key, version_id.as_deref()).await?;
     let tags = tags_text(&tagging.tag_set)?;
     if PART_CHECKSUMS_BYTES_MAX < tags.len() {
         // Long tags and part checksums may not fit together.
-        api.set_field(&bucket, &key, ":part-checksums", "").await?;
+        api.set_field(target, ":part-checksums", "").await?;
     }
-    api.set_field(&bucket, &key, ":tags", &tags).await?;
-    Ok(S3Response::new(PutObjectTaggingOutput::default()))
+    api.set_field(target, ":tags", &tags).await?;
+    Ok(S3Response::new(PutObjectTaggingOutput { version_id: target.version.map(str::to_owned) }))
 }
 
 pub async fn delete_object_tags(
     api: &Api,
     request: S3Request<DeleteObjectTaggingInput>,
 ) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
-    api.set_field(&request.input.bucket, &request.input.key, ":tags", "").await?;
-    Ok(S3Response::with_status(DeleteObjectTaggingOutput::default(), hyper::StatusCode::NO_CONTENT))
+    let DeleteObjectTaggingInput { bucket, key, version_id, .. } = request.input;
+    let target = api.target(&bucket, &key, version_id.as_deref()).await?;
+    api.set_field(target, ":tags", "").await?;
+    let output = DeleteObjectTaggingOutput { version_id: target.version.map(str::to_owned) };
+    Ok(S3Response::with_status(output, hyper::StatusCode::NO_CONTENT))
 }

@@ -483,6 +483,7 @@ async fn call(
     if let Some(location) = location {
         workarounds::form_location(&mut response, &location);
     }
+    workarounds::add_last_elements(&mut response);
     if asks_for_attributes {
         workarounds::attributes(&mut response);
     }

@@ -9,37 +9,38 @@ use crate::access::RequiredAccess;
 use crate::api::{Api, ArgsBuilder};
 use crate::checksums::{Algorithm, BodyHasher, ExpectedChecksums, StoredChecksum};
 use crate::errors::{WithDetail, precondition_failed};
-use crate::objects::{
-    ATTEMPTS_MAX, NamingError, ensure_version, parts_count, put_conditions, set_checksum, strong_etag, timestamp,
-};
+use crate::objects::{ATTEMPTS_MAX, NamingError, parts_count, put_conditions, set_checksum, strong_etag, timestamp};
 use crate::properties::{Properties, checksum_of, properties};
 use crate::receive::{requested_algorithm, write_error};
 use crate::uploads::{Part, put_part};
+use crate::versions::{Target, Written};
 use hyper::HeaderMap;
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, ETagCondition, Timestamp,
     UploadPartCopyInput, UploadPartCopyOutput,
 };
-use s3s::{S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::download::BlobReader;
 use service::blob_io::upload::{self, BlobWriter, Checksummer, run_blocking};
 use service::blob_io::{ReadError, Unnamed};
 use std::ops::Range;
 
-fn source_of(source: &CopySource) -> S3Result<(&str, &str)> {
+async fn source_of<'s>(api: &Api, source: &'s CopySource) -> S3Result<Target<'s>> {
     match source {
-        CopySource::Bucket { bucket, key, version_id } => {
-            ensure_version(version_id.as_deref())?;
-            Ok((bucket, key))
-        }
+        CopySource::Bucket { bucket, key, version_id } => api.target(bucket, key, version_id.as_deref()).await,
         _ => Err(s3_error!(NotImplemented, "a source is a bucket and a key")),
     }
 }
 
 /// Opens the source. An error names it instead of the target.
-async fn open_source(api: &Api, bucket: &str, key: &str) -> S3Result<BlobInfo> {
-    api.open(bucket, key).await.map_err(|error| error.with("BucketName", bucket).with("Key", key))
+async fn open_source(api: &Api, source: Target<'_>) -> S3Result<BlobInfo> {
+    api.open(source).await.map_err(|mut error| {
+        if *error.code() == S3ErrorCode::MethodNotAllowed {
+            error.set_code(S3ErrorCode::InvalidRequest);
+        }
+        error.with("BucketName", source.bucket).with("Key", source.key)
+    })
 }
 
 /// Conditions on the source.
@@ -141,7 +142,7 @@ async fn compute_checksum(api: &Api, blob: &BlobInfo, algorithm: Algorithm) -> S
 
 pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<S3Response<CopyObjectOutput>> {
     let input = request.input;
-    let (bucket, key) = source_of(&input.copy_source)?;
+    let source = source_of(api, &input.copy_source).await?;
     let replaces = input.metadata_directive.as_ref().is_some_and(|directive| directive.as_str() == "REPLACE");
     let replaces_tags = input.tagging_directive.as_ref().is_some_and(|directive| directive.as_str() == "REPLACE");
     let (if_match, if_none_match) =
@@ -149,20 +150,22 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
     let algorithm = requested_algorithm(&request.headers);
     let changes = replaces
         || replaces_tags
+        || source.version.is_some()
         || algorithm.is_some()
         || input.storage_class.is_some()
         || input.website_redirect_location.is_some();
-    if (bucket, key) == (&*input.bucket, &*input.key) && !changes {
+    if (source.bucket, source.key) == (&*input.bucket, &*input.key) && !changes {
         return Err(s3_error!(InvalidRequest, "an object is copied to itself only to change what is kept with it"));
     }
-    api.ensure_owner(bucket, input.expected_source_bucket_owner.as_deref()).await?;
+    api.ensure_owner(source.bucket, input.expected_source_bucket_owner.as_deref()).await?;
     for _ in 0..ATTEMPTS_MAX {
-        let blob = open_source(api, bucket, key).await?;
+        let blob = open_source(api, source).await?;
         conditions!(input).check_conditions(&blob)?;
+        let copy_source_version_id = api.version_id(source.bucket, &blob).await;
         let (stated, mut kept) = (properties!(input, request.extensions), Properties::of(&blob));
         let tagging = if replaces_tags { stated.tagging.clone() } else { kept.tagging.take() };
         if !replaces_tags && tagging.is_some() {
-            api.ensure_tags_not_denied(bucket, key).await?;
+            api.ensure_tags_not_denied(source).await?;
         }
         let properties = if replaces { stated } else { kept.for_copy(stated) };
         let mut options = ArgsBuilder::default();
@@ -181,10 +184,9 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
             sum = Some(computed);
         }
         options.meta(":checksum", sum.as_ref().map(StoredChecksum::text)).add("ETAG").add(blob.etag.trim_matches('"'));
-        let etag = if let Some(body) = &blob.body {
+        let Written { etag, version: version_id } = if let Some(body) = &blob.body {
             let mut args = ArgsBuilder::blob("PUT", &input.bucket, &input.key);
-            args.add(body).append(&options);
-            api.run(RequiredAccess::Write(&input.bucket), &args.slices()).await?.to_bytes()
+            api.write(&input.bucket, args.add(body).append(&options)).await?
         } else {
             let Some(files) = linked(api, &blob).await? else { continue };
             let mut args = ArgsBuilder::blob("COMMIT", &input.bucket, &input.key);
@@ -194,13 +196,15 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
             }
         };
         let mut result = CopyObjectResult {
-            e_tag: Some(strong_etag(&String::from_utf8_lossy(&etag))),
+            e_tag: Some(strong_etag(&etag)),
             last_modified: Some(timestamp(api.server.now().0)),
             ..CopyObjectResult::default()
         };
         set_checksum!(result, &sum);
         return Ok(S3Response::new(CopyObjectOutput {
             copy_object_result: Some(result),
+            copy_source_version_id,
+            version_id,
             expiration: api.expiration_of_stored(&input.bucket, &input.key).await,
             ..CopyObjectOutput::default()
         }));
@@ -246,11 +250,11 @@ async fn copied(api: &Api, blob: &BlobInfo, range: Range<u64>, algorithm: Option
 
 pub async fn part(api: &Api, request: S3Request<UploadPartCopyInput>) -> S3Result<S3Response<UploadPartCopyOutput>> {
     let input = request.input;
-    let (bucket, key) = source_of(&input.copy_source)?;
+    let source = source_of(api, &input.copy_source).await?;
     let algorithm = api.check_part(&input.bucket, &input.key, &input.upload_id, input.part_number).await?;
-    api.ensure_owner(bucket, input.expected_source_bucket_owner.as_deref()).await?;
+    api.ensure_owner(source.bucket, input.expected_source_bucket_owner.as_deref()).await?;
     for _ in 0..ATTEMPTS_MAX {
-        let blob = open_source(api, bucket, key).await?;
+        let blob = open_source(api, source).await?;
         conditions!(input).check_conditions(&blob)?;
         let range = match &input.copy_source_range {
             Some(range) => range_of(range, blob.bytes)?,
@@ -274,7 +278,12 @@ pub async fn part(api: &Api, request: S3Request<UploadPartCopyInput>) -> S3Resul
             stored => stored?,
         };
         result.e_tag = Some(strong_etag(&etag));
-        return Ok(S3Response::new(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() }));
+        let (copy_part_result, copy_source_version_id) = (Some(result), api.version_id(source.bucket, &blob).await);
+        return Ok(S3Response::new(UploadPartCopyOutput {
+            copy_part_result,
+            copy_source_version_id,
+            ..Default::default()
+        }));
     }
     Err(s3_error!(SlowDown, "the source is replaced all the time, or there are too many uploads"))
 }

@@ -15,6 +15,12 @@ impl Api {
         Ok(reply.as_bytes().map(|text| String::from_utf8_lossy(text).into_owned()))
     }
 
+    /// As [`Api::document`], for one that every client may read that may learn of the bucket.
+    pub(super) async fn public_document(&self, bucket: &str, kind: ConfigKind) -> S3Result<Option<String>> {
+        self.stat(bucket).await?;
+        Ok(self.settings(bucket).await?.remove(kind.row()))
+    }
+
     /// As [`Api::document`], parsed.
     pub(super) async fn parsed_document(&self, bucket: &str, kind: ConfigKind) -> S3Result<Option<Value>> {
         let parsed = self.document(bucket, kind).await?.map(|text| serde_json::from_str(&text));

@@ -18,6 +18,7 @@
 use crate::api::Api;
 use crate::errors::WithDetail;
 use crate::properties::tags_text;
+use crate::versions::VERSION_ID;
 use crate::{objects, options};
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame};
@@ -227,6 +228,8 @@ pub async fn put(api: &Api, mut request: S3Request<PutObjectInput>) -> S3Result<
         request.input.tagging = Some(tags_text(&tagging.tag_set)?);
     }
     let mut response = objects::put(api, request).await?;
+    let version = response.output.version_id.take().and_then(|id| HeaderValue::try_from(id).ok());
+    response.headers.extend(version.map(|id| (VERSION_ID, id)));
     if let Some(etag) = response.output.e_tag.take() {
         let quoted = format!("\"{}\"", etag.value());
         response.headers.insert(ETAG, HeaderValue::try_from(&quoted).expect("an ETag is text"));

@@ -27,7 +27,9 @@
 //! | `table.rs` | the handler of each operation |
 //! | `buckets.rs`, `cors.rs` | buckets, their settings, and CORS |
 //! | `policy.rs`, `lifecycle.rs`, `notifications.rs`, `documents.rs` | the configuration of a bucket, and its JSON |
+//! | `unset.rs` | the settings that no bucket can have |
 //! | `listing.rs` | object listings |
+//! | `versions.rs`, `locks.rs` | versioning and object lock |
 //! | `objects.rs`, `copy.rs`, `remove.rs` | storing, reading, copying and removing objects |
 //! | `snowball.rs`, `archive.rs` | uploads of tar archives that are unpacked |
 //! | `listen.rs` | MinIO's event stream |
@@ -38,7 +40,7 @@
 //!
 //! `s3s` is used only here, so that upgrading or replacing it changes only this crate.
 //!
-//! Not supported: versioning, object lock, encryption and static websites. Requests for them
+//! Not supported: encryption, replication and static websites. Requests for them
 //! get status 501, so that no client relies on them unknowingly.
 //!
 //! Invariant: no response is sent before the writes that it reveals are as durable as `--sync` promises.
@@ -63,6 +65,7 @@ mod interim;
 mod lifecycle;
 mod listen;
 mod listing;
+mod locks;
 mod minio_paths;
 mod notifications;
 mod objects;
@@ -83,7 +86,9 @@ mod startup;
 mod table;
 mod test_keys;
 mod unread;
+mod unset;
 mod uploads;
+mod versions;
 mod withheld;
 mod workarounds;
 mod xml_body;

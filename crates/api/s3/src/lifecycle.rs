@@ -125,7 +125,7 @@ fn rule_of(rule: &Value) -> LifecycleRule {
 impl Api {
     /// The value of `x-amz-expiration` for an object, if a rule applies to it.
     pub(super) async fn expiration(&self, bucket: &str, key: &str, blob: &BlobInfo) -> Option<String> {
-        let settings = self.known_settings(bucket).await.ok()?;
+        let settings = self.known_settings(bucket).await.ok().filter(|_| blob.version.is_current())?;
         let rules = Lifecycle::stored(settings.get(ConfigKind::Lifecycle.row())?.as_bytes()).ok()?;
         let (tags, modified) = (blob.property("tags").unwrap_or_default(), TimeMs(blob.modified_ms));
         let blob = Candidate { name: key.as_bytes(), bytes: blob.bytes, modified, tags: tags.as_bytes() };

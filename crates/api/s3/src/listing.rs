@@ -1,4 +1,4 @@
-//! ListObjects, ListObjectsV2 and ListObjectVersions. The version of every object is `null`.
+//! ListObjects and ListObjectsV2.
 //!
 //! The continuation token is the last name of the page. A name that XML would change is percent-encoded, after [`ENCODED`].
 
@@ -9,9 +9,8 @@ use crate::signature_v4::ESCAPED_IN_PATHS;
 use crate::workarounds::{echoed, is_forbidden_in_xml};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use s3s::dto::{
-    CommonPrefix, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput, ListObjectsOutput,
-    ListObjectsV2Input, ListObjectsV2Output, Object, ObjectStorageClass, ObjectVersion, ObjectVersionStorageClass,
-    Owner,
+    CommonPrefix, EncodingType, ListObjectsInput, ListObjectsOutput, ListObjectsV2Input, ListObjectsV2Output, Object,
+    ObjectStorageClass, Owner,
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 use std::borrow::Cow;
@@ -22,12 +21,14 @@ pub const PAGE_COUNT_MAX: i32 = 1000;
 /// Begins a continuation token that is percent-encoded.
 const ENCODED: &str = "%%";
 
-/// A page of names, or of uploads, as BLOB LIST and BLOB UPLOADS return it.
+/// A page as BLOB LIST, UPLOADS and VERSIONS return it.
 pub struct Page {
     pub entries: Vec<Vec<wire::value::Value>>,
     pub prefixes: Vec<String>,
     /// The last name or prefix, if there are more.
     pub next: Option<String>,
+    /// The upload or the version of that name with which the page ends.
+    pub next_id: Option<String>,
 }
 
 /// Whether names in a listing are URL-encoded.
@@ -92,14 +93,15 @@ impl Api {
         // Even an empty page must report a missing bucket.
         args.add("COUNT").add(count.max(1).to_string());
         let reply = self.run(RequiredAccess::List(bucket), &args.slices()).await?;
-        let [entries, prefixes, next, ..] = reply.elements() else { return Err(s3_error!(InternalError)) };
+        let [entries, prefixes, next, id @ ..] = reply.elements() else { return Err(s3_error!(InternalError)) };
         if count == 0 {
-            return Ok(Page { entries: Vec::new(), prefixes: Vec::new(), next: None });
+            return Ok(Page { entries: Vec::new(), prefixes: Vec::new(), next: None, next_id: None });
         }
         Ok(Page {
             entries: entries.elements().iter().map(|entry| entry.elements().to_vec()).collect(),
             prefixes: prefixes.elements().iter().map(text).collect(),
             next: next.as_bytes().map(|name| String::from_utf8_lossy(name).into_owned()),
+            next_id: id.first().filter(|id| id.as_bytes().is_some()).map(text),
         })
     }
 
@@ -112,12 +114,7 @@ impl Api {
         count: i32,
     ) -> S3Result<Page> {
         let mut args = ArgsBuilder::blob("LIST", bucket, prefix.unwrap_or_default());
-        for (arg, value) in [("DELIMITER", delimiter), ("AFTER", after.filter(|after| !after.is_empty()))] {
-            if let Some(value) = value {
-                args.add(arg).add(value);
-            }
-        }
-        self.page(bucket, &mut args, count).await
+        self.page(bucket, args.option("DELIMITER", delimiter).option("AFTER", after), count).await
     }
 
     /// The bucket's owner, which listings report as the owner of every object.
@@ -193,43 +190,5 @@ pub async fn list_objects_v2(
         name: Some(input.bucket),
         encoding_type: input.encoding_type,
         request_charged: None,
-    }))
-}
-
-pub async fn list_object_versions(
-    api: &Api,
-    request: S3Request<ListObjectVersionsInput>,
-) -> S3Result<S3Response<ListObjectVersionsOutput>> {
-    let input = request.input;
-    let (encoding, count) = (Encoding::of(input.encoding_type.as_ref())?, count_of(input.max_keys)?);
-    let delimiter = delimiter(input.delimiter.as_deref());
-    let after = input.key_marker.as_deref();
-    let page = api.objects(&input.bucket, input.prefix.as_deref(), delimiter, after, count).await?;
-    let owner = api.owner_of(&input.bucket).await?;
-    let versions = objects_of(&page, encoding, Some(&owner)).into_iter().map(|object| ObjectVersion {
-        e_tag: object.e_tag,
-        is_latest: Some(true),
-        key: object.key,
-        last_modified: object.last_modified,
-        owner: object.owner,
-        size: object.size,
-        storage_class: Some(ObjectVersionStorageClass::from_static(ObjectVersionStorageClass::STANDARD)),
-        version_id: Some("null".to_owned()),
-        ..ObjectVersion::default()
-    });
-    Ok(S3Response::new(ListObjectVersionsOutput {
-        versions: Some(versions.collect()),
-        common_prefixes: encoding.prefixes(&page.prefixes),
-        is_truncated: Some(page.next.is_some()),
-        next_version_id_marker: page.next.as_ref().map(|_| "null".to_owned()),
-        next_key_marker: page.next.map(|next| encoding.name(&next)),
-        delimiter: delimiter.map(|delimiter| encoding.name(delimiter)),
-        key_marker: Some(encoding.name(after.unwrap_or_default())),
-        prefix: Some(encoding.name(input.prefix.as_deref().unwrap_or_default())),
-        version_id_marker: input.version_id_marker,
-        max_keys: Some(count),
-        name: Some(input.bucket),
-        encoding_type: input.encoding_type,
-        ..ListObjectVersionsOutput::default()
     }))
 }

@@ -6,6 +6,7 @@
 
 use crate::api::Api;
 use crate::documents::{compact, elements, text};
+use crate::versions::Target;
 use commands::blobs::config::ConfigKind;
 use commands::blobs::{NOTIFICATION_RULES_MAX, notifies_reads};
 use config::redact::UserData;
@@ -20,15 +21,15 @@ use service::executor::root;
 
 impl Api {
     /// Adds the event for a read that was allowed. `method` is `GET` or `HEAD`. The read succeeds even if this fails.
-    pub(super) async fn report_read(&self, bucket: &str, key: &str, method: &str) {
+    pub(super) async fn report_read(&self, target: Target<'_>, method: &str) {
+        let Target { bucket, key, .. } = target;
         let Ok(settings) = self.known_settings(bucket).await else { return };
         let document = settings.get(ConfigKind::Notification.row());
-        let args: [&[u8]; 5] = [b"BLOB", b"ACCESSED", bucket.as_bytes(), key.as_bytes(), method.as_bytes()];
         let listeners = self.server.host().bucket_listeners();
         let has_listener = listeners.is_some_and(|all| all.wants_reads(bucket.as_bytes(), key.as_bytes()))
             || self.server.blob_io().has_remote_listeners();
         if (has_listener || document.is_some_and(|text| notifies_reads(text.as_bytes(), key.as_bytes())))
-            && let Err(error) = self.call_as(root(), &args).await
+            && let Err(error) = self.call_as(root(), &target.command("ACCESSED", &[method]).slices()).await
         {
             tracing::debug!(error = %UserData(&error), bucket = %UserData(&bucket), key = %UserData(&key), "cannot add the event for a read");
         }

@@ -15,6 +15,7 @@ use crate::properties::{self, Properties, checksum_of, part_checksum_of, propert
 use crate::receive::{IncomingBody, Received, Stored, algorithm_of_trailer, expected_checksums};
 use crate::send;
 use crate::snowball::{self, Snowball};
+use crate::versions::{Target, Written};
 use crate::withheld::{Withheld, is_date};
 use config::redact::UserData;
 use hyper::HeaderMap;
@@ -87,14 +88,6 @@ pub fn checksum_type(checksum: &StoredChecksum) -> s3s::dto::ChecksumType {
     s3s::dto::ChecksumType::from_static(if checksum.is_composite { "COMPOSITE" } else { "FULL_OBJECT" })
 }
 
-/// Refuses any version id but `null`.
-pub fn ensure_version(version: Option<&str>) -> S3Result<()> {
-    match version {
-        None | Some("" | "null") => Ok(()),
-        Some(_) => Err(s3_error!(NoSuchVersion, "there are no versions")),
-    }
-}
-
 /// Adds the conditions of a write to its command.
 pub fn put_conditions(args: &mut ArgsBuilder, if_match: Option<&ETagCondition>, if_none_match: Option<&ETagCondition>) {
     for (arg, condition) in [("IFMATCH", if_match), ("IFNONEMATCH", if_none_match)] {
@@ -112,9 +105,16 @@ impl Api {
         &self,
         bucket: &str,
         files: Vec<Unnamed>,
-        args: &ArgsBuilder,
-    ) -> Result<Vec<u8>, NamingError> {
-        Ok(self.name_files(bucket, files, (args, 4), S3ErrorCode::NoSuchUpload).await?.to_bytes())
+        args: &mut ArgsBuilder,
+    ) -> Result<Written, NamingError> {
+        self.ask_for_version(bucket, args).await;
+        Ok(Written::of(&self.name_files(bucket, files, (args, 4), S3ErrorCode::NoSuchUpload).await?))
+    }
+
+    /// Runs BLOB PUT, or BLOB COMMIT for a multipart upload.
+    pub(super) async fn write(&self, bucket: &str, args: &mut ArgsBuilder) -> S3Result<Written> {
+        self.ask_for_version(bucket, args).await;
+        Ok(Written::of(&self.run(RequiredAccess::Write(bucket), &args.slices()).await?))
     }
 
     /// Runs a command that takes the ID of these files as its argument `at`, and fails with `lost` if it does not find them.
@@ -150,21 +150,20 @@ impl Api {
         key: &str,
         received: Received,
         options: &ArgsBuilder,
-    ) -> S3Result<String> {
+    ) -> S3Result<Written> {
         let Received { stored, md5, .. } = received;
-        let etag = match stored {
+        match stored {
             Stored::Small(body) => {
                 let mut args = ArgsBuilder::blob("PUT", bucket, key);
                 args.add(&body).append(options).add("ETAG").add(&md5);
-                self.run(RequiredAccess::Write(bucket), &args.slices()).await?.to_bytes()
+                self.write(bucket, &mut args).await
             }
             Stored::Files(files) => {
                 let mut args = ArgsBuilder::blob("COMMIT", bucket, key);
                 args.append(options).add("ETAG").add(&md5);
-                self.commit_files(bucket, files, &args).await?
+                Ok(self.commit_files(bucket, files, &mut args).await?)
             }
-        };
-        Ok(String::from_utf8_lossy(&etag).into_owned())
+        }
     }
 }
 
@@ -206,8 +205,8 @@ pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Re
         return unpacked.map(|()| S3Response::new(output));
     }
     options.meta(":checksum", sum.as_ref().map(StoredChecksum::text));
-    let etag = api.store(bucket, key, received, &options).await?;
-    output.e_tag = Some(strong_etag(&etag));
+    let Written { etag, version } = api.store(bucket, key, received, &options).await?;
+    (output.e_tag, output.version_id) = (Some(strong_etag(&etag)), version);
     output.expiration = api.expiration_of_stored(bucket, key).await;
     Ok(S3Response::new(output))
 }
@@ -341,6 +340,11 @@ macro_rules! describe {
         $output.parts_count = $read_options.part_number.and(parts_count(blob));
         $output.storage_class = property("storage-class").map(StorageClass::from);
         $output.website_redirect_location = property("redirect");
+        $output.object_lock_legal_hold_status = blob.version.lock.hold.map($crate::locks::hold_status);
+        if let Some(retention) = blob.version.lock.retention {
+            $output.object_lock_mode = Some(s3s::dto::ObjectLockMode::from_static(retention.mode.name()));
+            $output.object_lock_retain_until_date = Some(timestamp(retention.until.0));
+        }
         if $wants_checksum {
             $output.checksum_type = sum.as_ref().map(checksum_type);
             set_checksum!($output, &sum);
@@ -366,12 +370,12 @@ fn literal_expires(blob: &BlobInfo, is_overridden: bool, withheld: Option<&Withh
 ///
 /// # Errors
 /// The requester may not read them.
-async fn asks_for_tags(api: &Api, operation: &str, headers: &HeaderMap, bucket: &str, key: &str) -> S3Result<bool> {
+async fn asks_for_tags(api: &Api, operation: &str, headers: &HeaderMap, target: Target<'_>) -> S3Result<bool> {
     if headers.get("x-amz-tagging-directive").is_none_or(|directive| directive != "ACCESS") {
         return Ok(false);
     }
     api.begin_operation("GetObjectTagging").await;
-    api.open(bucket, key).await?;
+    api.open(target).await?;
     api.begin_operation(operation).await;
     Ok(true)
 }
@@ -393,14 +397,16 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     let input = request.input;
     let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
     ensure_may_override(overrides, request.credentials.is_some())?;
-    let wants_tags = asks_for_tags(api, "HeadObject", &request.headers, &input.bucket, &input.key).await?;
-    let (blob, read_options) = (api.open(&input.bucket, &input.key).await?, read_options!(input, request.headers));
+    let target = api.target(&input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let wants_tags = asks_for_tags(api, "HeadObject", &request.headers, target).await?;
+    let (blob, read_options) = (api.open_for_read(target).await?, read_options!(input, request.headers));
     read_options.check_conditions(&blob)?;
     let (part, is_part) = read_options.part_of(&blob)?;
     let (mut output, wants_checksum) = (HeadObjectOutput::default(), input.checksum_mode.is_some());
     describe!(output, blob, part, is_part, read_options, wants_checksum);
     output.expiration = api.expiration(&input.bucket, &input.key, &blob).await;
-    api.report_read(&input.bucket, &input.key, "HEAD").await;
+    output.version_id = api.version_id(&input.bucket, &blob).await;
+    api.report_read(target, "HEAD").await;
     // `s3s` applies these overrides only to GET.
     output.cache_control = input.response_cache_control.or(output.cache_control);
     output.content_disposition = input.response_content_disposition.or(output.content_disposition);
@@ -426,25 +432,27 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
     let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
     ensure_may_override(overrides, request.credentials.is_some())?;
     let read_options = read_options!(input, request.headers);
-    let wants_tags = asks_for_tags(api, "GetObject", &request.headers, &input.bucket, &input.key).await?;
+    let target = api.target(&input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let wants_tags = asks_for_tags(api, "GetObject", &request.headers, target).await?;
     let mut missing = Vec::new();
     for _ in 0..ATTEMPTS_MAX {
-        let blob = api.open(&input.bucket, &input.key).await?;
+        let blob = api.open_for_read(target).await?;
         read_options.check_conditions(&blob)?;
         let (part, is_part) = read_options.part_of(&blob)?;
         let (mut output, wants_checksum) = (GetObjectOutput::default(), input.checksum_mode.is_some());
         describe!(output, blob, part, is_part, read_options, wants_checksum);
         output.expiration = api.expiration(&input.bucket, &input.key, &blob).await;
+        output.version_id = api.version_id(&input.bucket, &blob).await;
         output.tag_count = blob.property("tags").map(|tags| properties::tags_of(&tags).len() as i32);
         output.body = if let Some(body) = &blob.body {
             Some(send::from_memory(body[part.start as usize..part.end as usize].to_vec()))
-        } else if let Some(outgoing) = open_files(api, &input.bucket, &input.key, &blob, part.clone()).await? {
+        } else if let Some(outgoing) = open_files(api, target, &blob, part.clone()).await? {
             Some(send::from_files(outgoing, part.end - part.start))
         } else {
             missing = blob.blob_files;
             continue;
         };
-        api.report_read(&input.bucket, &input.key, "GET").await;
+        api.report_read(target, "GET").await;
         let mut headers = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
         headers.extend(tags_header(&blob, wants_tags));
         return Ok(S3Response::with_headers(output, headers));
@@ -456,13 +464,12 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
 /// Opens the files of an object. `None` if it was replaced concurrently.
 async fn open_files(
     api: &Api,
-    bucket: &str,
-    key: &str,
+    target @ Target { bucket, key, .. }: Target<'_>,
     blob: &BlobInfo,
     part: std::ops::Range<u64>,
 ) -> S3Result<Option<BlobReader>> {
     let pins = api.server.blob_io().pin(&blob.blob_files).await;
-    if pins.need_check(&blob.blob_files) && api.open(bucket, key).await?.blob_files != blob.blob_files {
+    if pins.need_check(&blob.blob_files) && api.open(target).await?.blob_files != blob.blob_files {
         return Ok(None);
     }
     match api.server.blob_io().read(pins, blob.blob_files.clone(), part).await {
@@ -483,7 +490,7 @@ pub async fn attributes(
     request: S3Request<GetObjectAttributesInput>,
 ) -> S3Result<S3Response<GetObjectAttributesOutput>> {
     let input = request.input;
-    let blob = api.open(&input.bucket, &input.key).await?;
+    let blob = api.open_for_read(api.target(&input.bucket, &input.key, input.version_id.as_deref()).await?).await?;
     let wants = |name: &str| {
         input.object_attributes.iter().any(|wanted| wanted.as_str().split(',').any(|wanted| wanted.trim() == name))
     };
@@ -520,6 +527,7 @@ pub async fn attributes(
         object_parts: parts,
         object_size: Some(blob.bytes as i64).filter(|_| wants(ObjectAttributes::OBJECT_SIZE)),
         storage_class: Some(StorageClass::from(class)).filter(|_| wants(ObjectAttributes::STORAGE_CLASS)),
+        version_id: api.version_id(&input.bucket, &blob).await,
         ..GetObjectAttributesOutput::default()
     }))
 }

@@ -41,7 +41,9 @@ const ACL: &str = "x-amz-acl=private|public-read|public-read-write|authenticated
 const ENCRYPTION: &str = "x-amz-server-side-encryption-bucket-key-enabled=* x-amz-server-side-encryption*";
 const CUSTOMER_KEY: &str = "x-amz-server-side-encryption-customer-*";
 const SOURCE_KEY: &str = "x-amz-copy-source-server-side-encryption-*";
-const LOCK: &str = "x-amz-object-lock-legal-hold=OFF x-amz-object-lock-*";
+const LOCK: &str = "x-amz-object-lock-legal-hold=* x-amz-object-lock-mode=* x-amz-object-lock-retain-until-date=* \
+                    x-amz-object-lock-*";
+const NO_LOCK: &str = "x-amz-object-lock-legal-hold=OFF x-amz-object-lock-*";
 const ALGORITHM: &str = "x-amz-checksum-algorithm=CRC32|CRC32C|CRC64NVME|SHA1|SHA256 \
                          x-amz-sdk-checksum-algorithm=CRC32|CRC32C|CRC64NVME|SHA1|SHA256";
 const CHECKSUM: &str = "x-amz-checksum-crc32=* x-amz-checksum-crc32c=* x-amz-checksum-crc64nvme=* x-amz-checksum-sha1=* \
@@ -50,8 +52,7 @@ const CHECKSUM_TYPE: &str = "x-amz-checksum-type=COMPOSITE|FULL_OBJECT";
 const TRAILER: &str = "x-amz-trailer=x-amz-checksum-crc32|x-amz-checksum-crc32c|x-amz-checksum-crc64nvme|\
                        x-amz-checksum-sha1|x-amz-checksum-sha256";
 const COPY: &str = "x-amz-metadata-directive=COPY|REPLACE x-amz-tagging-directive=COPY|REPLACE x-amz-copy-source-range";
-const BUCKET: &str = "x-amz-bucket-object-lock-enabled=false \
-                      x-amz-object-ownership=BucketOwnerEnforced|BucketOwnerPreferred|ObjectWriter";
+const BUCKET: &str = "x-amz-object-ownership=BucketOwnerEnforced|BucketOwnerPreferred|ObjectWriter";
 /// Only PutObject unpacks an archive.
 const NO_SNOWBALL: &str = "x-amz-meta-snowball-auto-extract=false";
 /// An entry of an archive is not verified by itself.
@@ -64,7 +65,7 @@ const XML_BODY: &[&str] = &[ALGORITHM, CHECKSUM];
 /// The rules for the headers of an operation, and its subresources. `None` if it is not implemented.
 fn rules_of(operation: &str) -> Option<(&'static [&'static str], &'static str)> {
     Some(match operation {
-        ARCHIVE_ENTRY => (&[ACL, ENCRYPTION, LOCK, NO_CHECKS], ""),
+        ARCHIVE_ENTRY => (&[ACL, ENCRYPTION, NO_LOCK, NO_CHECKS], ""),
         "AbortMultipartUpload" | "ListParts" => (&[], "uploadId"),
         "CompleteMultipartUpload" => (&[ALGORITHM, CHECKSUM_TYPE, CHECKSUM, CUSTOMER_KEY, IF_ETAG], "uploadId"),
         "CopyObject" => (&[ACL, ALGORITHM, COPY, ENCRYPTION, IF_ETAG, LOCK, SOURCE_KEY], ""),
@@ -77,13 +78,22 @@ fn rules_of(operation: &str) -> Option<(&'static [&'static str], &'static str)> 
         "DeleteBucketTagging" | "DeleteObjectTagging" | "GetBucketTagging" | "GetObjectTagging" => (&[], "tagging"),
         "DeleteObject" => (&["if-match=* x-amz-if-match-last-modified-time=* x-amz-if-match-size=*"], ""),
         "DeleteObjects" => (XML_BODY, "delete"),
+        "GetBucketAccelerateConfiguration" => (&[], "accelerate"),
         "GetBucketAcl" | "GetObjectAcl" => (&[], "acl"),
+        "GetBucketEncryption" => (&[], "encryption"),
         "GetBucketLocation" => (&[], "location"),
+        "GetBucketLogging" => (&[], "logging"),
         "GetBucketNotificationConfiguration" => (&[], "notification"),
         "GetBucketPolicyStatus" => (&[], "policyStatus"),
+        "GetBucketReplication" => (&[], "replication"),
+        "GetBucketRequestPayment" => (&[], "requestPayment"),
         "GetBucketVersioning" => (&[], "versioning"),
+        "GetBucketWebsite" => (&[], "website"),
         "GetObject" | "HeadObject" => (&[CUSTOMER_KEY], "partNumber"),
         "GetObjectAttributes" => (&[CUSTOMER_KEY], "attributes"),
+        "GetObjectLegalHold" => (&[], "legal-hold"),
+        "GetObjectLockConfiguration" => (&[], "object-lock"),
+        "GetObjectRetention" => (&[], "retention"),
         "ListMultipartUploads" => (&[], "uploads"),
         "ListObjectVersions" => (&[], "versions"),
         "PostObject" => (&[ACL, ALGORITHM, CHECKSUM, ENCRYPTION, LOCK, NO_SNOWBALL, "x-minio-fanout-list"], ""),
@@ -93,7 +103,11 @@ fn rules_of(operation: &str) -> Option<(&'static [&'static str], &'static str)> 
         "PutBucketNotificationConfiguration" => (XML_BODY, "notification"),
         "PutBucketPolicy" => (XML_BODY, "policy"),
         "PutBucketTagging" | "PutObjectTagging" => (XML_BODY, "tagging"),
+        "PutBucketVersioning" => (XML_BODY, "versioning"),
         "PutObject" => (&[ACL, ALGORITHM, CHECKSUM, ENCRYPTION, IF_ETAG, LOCK, TRAILER], ""),
+        "PutObjectLegalHold" => (XML_BODY, "legal-hold"),
+        "PutObjectLockConfiguration" => (XML_BODY, "object-lock"),
+        "PutObjectRetention" => (XML_BODY, "retention"),
         "UploadPart" => (&[ALGORITHM, CHECKSUM, CUSTOMER_KEY, TRAILER], "partNumber uploadId"),
         "UploadPartCopy" => (&[CUSTOMER_KEY, SOURCE_KEY], "partNumber uploadId"),
         _ => return None,
@@ -116,8 +130,12 @@ fn elements(root: &str) -> &'static str {
              ExpiryUpdatedAt Filter ID Key NewerNoncurrentVersions NoncurrentDays NoncurrentVersionExpiration \
              ObjectSizeGreaterThan ObjectSizeLessThan Prefix Rule Status Tag Value"
         }
+        "LegalHold" => "Status",
         "NotificationConfiguration" => "Event Filter FilterRule Id Name Queue QueueConfiguration S3Key Value",
+        "ObjectLockConfiguration" => "Days DefaultRetention Mode ObjectLockEnabled Rule Years",
+        "Retention" => "Mode RetainUntilDate",
         "Tagging" => "Key Tag TagSet Value",
+        "VersioningConfiguration" => "MfaDelete Status",
         _ => "",
     }
 }

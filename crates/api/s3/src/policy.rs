@@ -7,6 +7,7 @@
 
 use crate::access::{Settings, has_acls, is_public, settings_of};
 use crate::api::Api;
+use crate::versions::Target;
 use base::TimeMs;
 use commands::blobs::config::{ConfigKind, POLICY_SINCE_ROW};
 use commands::blobs::policy::{Decision, Policy, Principal};
@@ -99,9 +100,9 @@ impl Api {
     }
 
     /// Refuses to copy the tags of an object if the policy of its bucket denies reading them.
-    pub(super) async fn ensure_tags_not_denied(&self, bucket: &str, key: &str) -> S3Result<()> {
+    pub(super) async fn ensure_tags_not_denied(&self, target: Target<'_>) -> S3Result<()> {
         let operation = std::mem::replace(&mut self.request_state.lock().operation, "GetObjectTagging".to_owned());
-        let checked = self.ensure_not_denied(bucket, &[b"BLOB", b"OPEN", bucket.as_bytes(), key.as_bytes()]).await;
+        let checked = self.ensure_not_denied(target.bucket, &target.command("OPEN", &[]).slices()).await;
         self.request_state.lock().operation = operation;
         checked
     }

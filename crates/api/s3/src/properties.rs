@@ -5,6 +5,7 @@
 
 use crate::api::ArgsBuilder;
 use crate::checksums::StoredChecksum;
+use crate::locks::RequestedLock;
 use crate::withheld::Withheld;
 use percent_encoding::utf8_percent_encode;
 use s3s::dto::{Metadata, Tag, Tagging, Timestamp, TimestampFormat};
@@ -27,6 +28,7 @@ pub struct Properties {
     pub metadata: Option<Metadata>,
     pub tagging: Option<String>,
     pub acl: Option<String>,
+    pub lock: RequestedLock,
 }
 
 /// Reads [`Properties`] from the input and the extensions of any request that creates an object.
@@ -48,6 +50,11 @@ macro_rules! properties {
             metadata: $input.metadata.clone(),
             tagging: $input.tagging.clone(),
             acl: $input.acl.as_ref().map(|acl| acl.as_str().to_owned()),
+            lock: $crate::locks::RequestedLock {
+                mode: $input.object_lock_mode.as_ref().map(|mode| mode.as_str().to_owned()),
+                until: $input.object_lock_retain_until_date.clone(),
+                hold: $input.object_lock_legal_hold_status.as_ref().map(|status| status.as_str().to_owned()),
+            },
         }
         .with($extensions.get())
     }};
@@ -103,7 +110,7 @@ impl Properties {
             args.meta(":tags", Some(tags_text(&tags_of(tagging))?).filter(|tags| !tags.is_empty()));
         }
         args.meta(":acl", self.acl.as_ref().filter(|acl| *acl != "private"));
-        Ok(())
+        self.lock.put(args)
     }
 
     /// Takes over what a copy request sets even if it keeps the source's metadata.
@@ -114,7 +121,7 @@ impl Properties {
                 self.headers.push((name, value));
             }
         }
-        Properties { acl: stated.acl, ..self }
+        Properties { acl: stated.acl, lock: stated.lock, ..self }
     }
 
     /// The properties of an existing object, for a copy.
@@ -129,6 +136,7 @@ impl Properties {
             metadata: Some(metadata.map(|(name, value)| (text(name), text(value))).collect()),
             tagging: blob.property("tags"),
             acl: None,
+            lock: RequestedLock::default(),
         }
     }
 }

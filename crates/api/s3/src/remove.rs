@@ -2,9 +2,12 @@
 
 use crate::access::RequiredAccess;
 use crate::api::{Api, ArgsBuilder};
-use crate::objects::{ensure_version, etag_matches, put_conditions, timestamp};
+use crate::listing::text;
+use crate::objects::{etag_matches, put_conditions, timestamp};
 use crate::properties::http_date;
+use crate::versions::{Target, is_absence};
 use crate::workarounds::echoed;
+use engine::blob_version::VersionId;
 use futures_util::future::join_all;
 use s3s::dto::{
     DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, ETagCondition,
@@ -23,18 +26,46 @@ struct DeleteConditions {
     etag: Option<ETagCondition>,
     bytes: Option<i64>,
     modified: Option<Timestamp>,
+    /// The request asks to override a retention in governance mode.
+    bypasses: bool,
 }
 
-/// Deletes an object. A missing object is not an error, whatever the conditions.
-async fn remove(api: &Api, bucket: &str, key: &str, conditions: &DeleteConditions) -> S3Result<()> {
-    ensure_version(conditions.version.as_deref())?;
-    let mut args = ArgsBuilder::blob("DEL", bucket, key);
+impl DeleteConditions {
+    /// Whether they describe one object, which a delete marker never is.
+    fn are_specific(&self) -> bool {
+        self.bytes.is_some() || self.modified.is_some() || self.etag.as_ref().is_some_and(|etag| !etag.is_any())
+    }
+}
+
+/// Deletes an object or a version. A missing one is not an error, whatever the conditions. Returns the ID of the delete marker
+/// that was added or destroyed.
+async fn remove(api: &Api, bucket: &str, key: &str, conditions: &DeleteConditions) -> S3Result<Option<String>> {
+    let target = api.target(bucket, key, conditions.version.as_deref()).await?;
+    let error = match try_remove(api, target, conditions).await {
+        Err(error) if *error.code() == S3ErrorCode::PreconditionFailed => api.open(target).await.err().unwrap_or(error),
+        Err(error) if conditions.are_specific() && is_absence(&error) => error,
+        done => return done,
+    };
+    let is_marker = match error.code() {
+        S3ErrorCode::NoSuchKey => api.latest_marker(bucket, key).await.is_some(),
+        S3ErrorCode::NoSuchVersion => false,
+        S3ErrorCode::MethodNotAllowed => return Err(s3_error!(PreconditionFailed)),
+        _ => return Err(error),
+    };
+    if is_marker && conditions.are_specific() { Err(s3_error!(PreconditionFailed)) } else { Ok(None) }
+}
+
+async fn try_remove(api: &Api, target: Target<'_>, conditions: &DeleteConditions) -> S3Result<Option<String>> {
+    let Target { bucket, key, version } = target;
+    let mut args = ArgsBuilder::blob(if version.is_some() { "DELVERSION" } else { "DEL" }, bucket, key);
+    // No canned ACL lets others destroy a version.
+    let need = version.map_or(RequiredAccess::Write(bucket), |id| {
+        args.add(id);
+        RequiredAccess::Owner(bucket)
+    });
     if conditions.bytes.is_some() || conditions.modified.is_some() {
-        api.authorize(RequiredAccess::Write(bucket), &args.slices()).await?;
-        let found = match api.open(bucket, key).await {
-            Err(error) if *error.code() == S3ErrorCode::NoSuchKey => return Ok(()),
-            found => found?,
-        };
+        api.authorize(need, &args.slices()).await?;
+        let found = api.open(target).await?;
         let modified = http_date(&timestamp(found.modified_ms));
         let matches = conditions.etag.as_ref().is_none_or(|etag| etag_matches(etag, &found))
             && conditions.bytes.is_none_or(|bytes| bytes == found.bytes as i64)
@@ -47,15 +78,13 @@ async fn remove(api: &Api, bucket: &str, key: &str, conditions: &DeleteCondition
     } else {
         put_conditions(&mut args, conditions.etag.as_ref(), None);
     }
-    match api.run(RequiredAccess::Write(bucket), &args.slices()).await {
-        Err(error) if *error.code() == S3ErrorCode::PreconditionFailed => {
-            match api.precondition_error(bucket, key, error).await {
-                absent if *absent.code() == S3ErrorCode::NoSuchKey => Ok(()),
-                error => Err(error),
-            }
-        }
-        removed => removed.map(drop),
+    if let Some(id) = version {
+        let destroyed = api.run_or_bypass(bucket, &args, conditions.bypasses).await?;
+        return Ok((destroyed.as_bytes() == Some(b"marker")).then(|| id.to_owned()));
     }
+    api.ask_for_version(bucket, &mut args).await;
+    let reply = api.run(need, &args.slices()).await?;
+    Ok(reply.elements().get(1).filter(|id| id.as_bytes().is_some()).map(text))
 }
 
 pub async fn delete_object(
@@ -68,9 +97,13 @@ pub async fn delete_object(
         etag: input.if_match,
         bytes: input.if_match_size,
         modified: input.if_match_last_modified_time,
+        bypasses: input.bypass_governance_retention == Some(true),
     };
-    remove(api, &input.bucket, &input.key, &conditions).await?;
-    Ok(S3Response::with_status(DeleteObjectOutput::default(), hyper::StatusCode::NO_CONTENT))
+    let marker = remove(api, &input.bucket, &input.key, &conditions).await?;
+    let delete_marker = marker.is_some().then_some(true);
+    let version_id = marker.or(conditions.version).filter(|id| VersionId::parse(id.as_bytes()).is_some());
+    let output = DeleteObjectOutput { delete_marker, version_id, request_charged: None };
+    Ok(S3Response::with_status(output, hyper::StatusCode::NO_CONTENT))
 }
 
 pub async fn delete_objects(
@@ -80,7 +113,7 @@ pub async fn delete_objects(
     api.pipelined(delete_each(api, request.input)).await
 }
 
-async fn remove_listed(api: &Api, bucket: &str, object: &ObjectIdentifier) -> S3Result<()> {
+async fn remove_listed(api: &Api, bucket: &str, object: &ObjectIdentifier, bypasses: bool) -> S3Result<Option<String>> {
     let condition = |etag: s3s::dto::ETag| match etag.value() {
         "*" => ETagCondition::Any,
         _ => ETagCondition::ETag(etag),
@@ -90,27 +123,30 @@ async fn remove_listed(api: &Api, bucket: &str, object: &ObjectIdentifier) -> S3
         etag: object.e_tag.clone().map(condition),
         bytes: object.size,
         modified: object.last_modified_time.clone(),
+        bypasses,
     };
     remove(api, bucket, &object.key, &conditions).await
 }
 
 async fn delete_each(api: &Api, input: DeleteObjectsInput) -> S3Result<S3Response<DeleteObjectsOutput>> {
-    let DeleteObjectsInput { bucket, delete, .. } = input;
+    let DeleteObjectsInput { bucket, delete, bypass_governance_retention, .. } = input;
+    let bypasses = bypass_governance_retention == Some(true);
     if REMOVED_MAX < delete.objects.len() {
         return Err(s3_error!(MalformedXML, "a request removes at most {REMOVED_MAX} objects"));
     }
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     let mut results = Vec::new();
     for group in delete.objects.chunks(if api.calls_leader { CONCURRENT_MAX } else { 1 }) {
-        results.extend(join_all(group.iter().map(|object| remove_listed(api, &bucket, object))).await);
+        results.extend(join_all(group.iter().map(|object| remove_listed(api, &bucket, object, bypasses))).await);
     }
     for (object, result) in delete.objects.into_iter().zip(results) {
         match result {
-            Ok(()) => {
+            Ok(marker) => {
                 deleted.push(DeletedObject {
                     key: Some(echoed(&object.key)),
                     version_id: object.version_id,
-                    ..Default::default()
+                    delete_marker: marker.is_some().then_some(true),
+                    delete_marker_version_id: marker,
                 });
             }
             Err(error) if *error.code() == S3ErrorCode::NoSuchBucket => return Err(error),

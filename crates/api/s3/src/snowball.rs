@@ -4,7 +4,7 @@
 //! body ─► files, verified ─► first pass: BLOB CHECK for each entry ─► second pass: store each entry
 //! ```
 //!
-//! Each object gets the conditions, metadata, tags, ACL and storage class of the request, and the headers in its PAX records
+//! Each object gets the conditions, metadata, tags, ACL, lock and storage class of the request, and the headers in its PAX records
 //! `minio.metadata.NAME`. A record with a checksum or a condition is refused. The archive itself is not stored, but the
 //! requester needs the permission to store it.
 //!

@@ -3,32 +3,10 @@
 use crate::api::Api;
 use crate::query::Query;
 use crate::{
-    buckets, copy, cors, forms, lifecycle, listing, notifications, objects, policy, remove, uploads, withheld, xml_body,
+    buckets, copy, cors, forms, lifecycle, listing, locks, notifications, objects, policy, remove, unset, uploads,
+    versions, withheld, xml_body,
 };
-use s3s::dto::{
-    AbortMultipartUploadInput, AbortMultipartUploadOutput, CompleteMultipartUploadInput, CompleteMultipartUploadOutput,
-    CopyObjectInput, CopyObjectOutput, CreateBucketInput, CreateBucketOutput, CreateMultipartUploadInput,
-    CreateMultipartUploadOutput, DeleteBucketCorsInput, DeleteBucketCorsOutput, DeleteBucketInput,
-    DeleteBucketLifecycleInput, DeleteBucketLifecycleOutput, DeleteBucketOutput, DeleteBucketPolicyInput,
-    DeleteBucketPolicyOutput, DeleteBucketTaggingInput, DeleteBucketTaggingOutput, DeleteObjectInput,
-    DeleteObjectOutput, DeleteObjectTaggingInput, DeleteObjectTaggingOutput, DeleteObjectsInput, DeleteObjectsOutput,
-    GetBucketAclInput, GetBucketAclOutput, GetBucketCorsInput, GetBucketCorsOutput,
-    GetBucketLifecycleConfigurationInput, GetBucketLifecycleConfigurationOutput, GetBucketLocationInput,
-    GetBucketLocationOutput, GetBucketNotificationConfigurationInput, GetBucketNotificationConfigurationOutput,
-    GetBucketPolicyInput, GetBucketPolicyOutput, GetBucketPolicyStatusInput, GetBucketPolicyStatusOutput,
-    GetBucketTaggingInput, GetBucketTaggingOutput, GetBucketVersioningInput, GetBucketVersioningOutput,
-    GetObjectAclInput, GetObjectAclOutput, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectInput,
-    GetObjectOutput, GetObjectTaggingInput, GetObjectTaggingOutput, HeadBucketInput, HeadBucketOutput, HeadObjectInput,
-    HeadObjectOutput, ListBucketsInput, ListBucketsOutput, ListMultipartUploadsInput, ListMultipartUploadsOutput,
-    ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput, ListObjectsOutput, ListObjectsV2Input,
-    ListObjectsV2Output, ListPartsInput, ListPartsOutput, PutBucketAclInput, PutBucketAclOutput, PutBucketCorsInput,
-    PutBucketCorsOutput, PutBucketLifecycleConfigurationInput, PutBucketLifecycleConfigurationOutput,
-    PutBucketNotificationConfigurationInput, PutBucketNotificationConfigurationOutput, PutBucketPolicyInput,
-    PutBucketPolicyOutput, PutBucketTaggingInput, PutBucketTaggingOutput, PutObjectAclInput, PutObjectAclOutput,
-    PutObjectInput, PutObjectOutput, PutObjectTaggingInput, PutObjectTaggingOutput, UploadPartCopyInput,
-    UploadPartCopyOutput, UploadPartInput, UploadPartOutput,
-};
-use s3s::{S3, S3Request, S3Response, S3Result};
+use s3s::{S3, S3Request, S3Response, S3Result, dto};
 use std::sync::Arc;
 
 /// The API of a connection, for `s3s`.
@@ -38,7 +16,7 @@ macro_rules! table {
     ($($name:ident: $input:ident -> $output:ident = $handler:path;)*) => {
         #[async_trait::async_trait]
         impl S3 for Table {
-            $(async fn $name(&self, mut request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+            $(async fn $name(&self, mut request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
                 withheld::restore(&mut request);
                 let result = async {
                     xml_body::check(&request, &Query::of(&request.uri)?)?;
@@ -64,24 +42,33 @@ table! {
     delete_object: DeleteObjectInput -> DeleteObjectOutput = remove::delete_object;
     delete_object_tagging: DeleteObjectTaggingInput -> DeleteObjectTaggingOutput = buckets::delete_object_tags;
     delete_objects: DeleteObjectsInput -> DeleteObjectsOutput = remove::delete_objects;
+    get_bucket_accelerate_configuration: GetBucketAccelerateConfigurationInput -> GetBucketAccelerateConfigurationOutput = unset::acceleration;
     get_bucket_acl: GetBucketAclInput -> GetBucketAclOutput = buckets::acl;
     get_bucket_cors: GetBucketCorsInput -> GetBucketCorsOutput = cors::get;
+    get_bucket_encryption: GetBucketEncryptionInput -> GetBucketEncryptionOutput = unset::encryption;
     get_bucket_lifecycle_configuration: GetBucketLifecycleConfigurationInput -> GetBucketLifecycleConfigurationOutput = lifecycle::get;
     get_bucket_location: GetBucketLocationInput -> GetBucketLocationOutput = buckets::location;
+    get_bucket_logging: GetBucketLoggingInput -> GetBucketLoggingOutput = unset::logging;
     get_bucket_notification_configuration: GetBucketNotificationConfigurationInput -> GetBucketNotificationConfigurationOutput = notifications::get;
     get_bucket_policy: GetBucketPolicyInput -> GetBucketPolicyOutput = policy::get;
     get_bucket_policy_status: GetBucketPolicyStatusInput -> GetBucketPolicyStatusOutput = policy::status;
+    get_bucket_replication: GetBucketReplicationInput -> GetBucketReplicationOutput = unset::replication;
+    get_bucket_request_payment: GetBucketRequestPaymentInput -> GetBucketRequestPaymentOutput = unset::payer;
     get_bucket_tagging: GetBucketTaggingInput -> GetBucketTaggingOutput = buckets::tags;
-    get_bucket_versioning: GetBucketVersioningInput -> GetBucketVersioningOutput = buckets::versioning;
+    get_bucket_versioning: GetBucketVersioningInput -> GetBucketVersioningOutput = versions::get;
+    get_bucket_website: GetBucketWebsiteInput -> GetBucketWebsiteOutput = unset::website;
     get_object: GetObjectInput -> GetObjectOutput = objects::get;
     get_object_acl: GetObjectAclInput -> GetObjectAclOutput = buckets::object_acl;
     get_object_attributes: GetObjectAttributesInput -> GetObjectAttributesOutput = objects::attributes;
+    get_object_legal_hold: GetObjectLegalHoldInput -> GetObjectLegalHoldOutput = locks::hold;
+    get_object_lock_configuration: GetObjectLockConfigurationInput -> GetObjectLockConfigurationOutput = locks::configuration;
+    get_object_retention: GetObjectRetentionInput -> GetObjectRetentionOutput = locks::retention;
     get_object_tagging: GetObjectTaggingInput -> GetObjectTaggingOutput = buckets::object_tags;
     head_bucket: HeadBucketInput -> HeadBucketOutput = buckets::head;
     head_object: HeadObjectInput -> HeadObjectOutput = objects::head;
     list_buckets: ListBucketsInput -> ListBucketsOutput = buckets::list;
     list_multipart_uploads: ListMultipartUploadsInput -> ListMultipartUploadsOutput = uploads::list;
-    list_object_versions: ListObjectVersionsInput -> ListObjectVersionsOutput = listing::list_object_versions;
+    list_object_versions: ListObjectVersionsInput -> ListObjectVersionsOutput = versions::list;
     list_objects: ListObjectsInput -> ListObjectsOutput = listing::list_objects;
     list_objects_v2: ListObjectsV2Input -> ListObjectsV2Output = listing::list_objects_v2;
     list_parts: ListPartsInput -> ListPartsOutput = uploads::list_parts;
@@ -91,8 +78,12 @@ table! {
     put_bucket_notification_configuration: PutBucketNotificationConfigurationInput -> PutBucketNotificationConfigurationOutput = notifications::put;
     put_bucket_policy: PutBucketPolicyInput -> PutBucketPolicyOutput = policy::put;
     put_bucket_tagging: PutBucketTaggingInput -> PutBucketTaggingOutput = buckets::put_tags;
+    put_bucket_versioning: PutBucketVersioningInput -> PutBucketVersioningOutput = versions::put;
     put_object: PutObjectInput -> PutObjectOutput = forms::put;
     put_object_acl: PutObjectAclInput -> PutObjectAclOutput = buckets::put_object_acl;
+    put_object_legal_hold: PutObjectLegalHoldInput -> PutObjectLegalHoldOutput = locks::put_hold;
+    put_object_lock_configuration: PutObjectLockConfigurationInput -> PutObjectLockConfigurationOutput = locks::put_configuration;
+    put_object_retention: PutObjectRetentionInput -> PutObjectRetentionOutput = locks::put_retention;
     put_object_tagging: PutObjectTaggingInput -> PutObjectTaggingOutput = buckets::put_object_tags;
     upload_part: UploadPartInput -> UploadPartOutput = uploads::part;
     upload_part_copy: UploadPartCopyInput -> UploadPartCopyOutput = copy::part;

@@ -16,6 +16,7 @@ use crate::listing::{Encoding, count_of, delimiter, owner_named, text};
 use crate::objects::{NamingError, checksum_type, put_conditions, set_checksum, strong_etag, timestamp};
 use crate::properties::{checksum_of, properties};
 use crate::receive::{IncomingBody, Stored, algorithm_of_trailer, expected_checksums, requested_algorithm};
+use crate::versions::Target;
 use crate::workarounds::echoed;
 use s3s::dto::{
     AbortMultipartUploadInput, AbortMultipartUploadOutput, ChecksumAlgorithm, ChecksumType,
@@ -304,12 +305,13 @@ pub async fn complete(
     for part in parts {
         args.add("PART").add(part.number.to_string()).add(&part.etag);
     }
-    match api.run(RequiredAccess::Write(bucket), &args.slices()).await {
+    let version_id = match api.write(bucket, &mut args).await {
         Err(error) if input.if_match.is_some() => return Err(api.precondition_error(bucket, key, error).await),
-        stored => _ = stored?,
-    }
+        stored => stored?.version,
+    };
     let mut output = CompleteMultipartUploadOutput {
         expiration: api.expiration_of_stored(bucket, key).await,
+        version_id,
         location: Some(location),
         e_tag: Some(strong_etag(&etag)),
         checksum_type: sum.as_ref().map(checksum_type),
@@ -330,12 +332,13 @@ async fn completed_before(
     let parts = input.multipart_upload.as_ref()?.parts.as_ref()?;
     let etags: Option<Vec<&str>> = last_of_each(parts).map(|part| part.e_tag.as_ref().map(ETag::value)).collect();
     let etag = multipart_etag(etags?.into_iter())?;
-    let found = api.open(&input.bucket, &input.key).await.ok()?;
+    let found = api.open(Target::current(&input.bucket, &input.key)).await.ok()?;
     if found.etag.trim_matches('"') != etag {
         return None;
     }
     let sum = checksum_of(&found);
     let mut output = CompleteMultipartUploadOutput {
+        version_id: found.version.has_id.then(|| found.version.id().to_string()),
         bucket: Some(input.bucket.clone()),
         key: Some(echoed(&input.key)),
         location: Some(location),
@@ -403,17 +406,9 @@ pub async fn list(
     let (encoding, count) = (Encoding::of(input.encoding_type.as_ref())?, count_of(input.max_uploads)?);
     let delimiter = delimiter(input.delimiter.as_deref());
     let mut args = ArgsBuilder::blob("UPLOADS", &input.bucket, input.prefix.as_deref().unwrap_or_default());
-    let options = [
-        ("DELIMITER", delimiter),
-        ("AFTER", input.key_marker.as_deref()),
-        // Without a key, S3 ignores the upload.
-        ("UPLOAD", input.upload_id_marker.as_deref().filter(|_| input.key_marker.is_some())),
-    ];
-    for (arg, value) in options {
-        if let Some(value) = value.filter(|value| !value.is_empty()) {
-            args.add(arg).add(value);
-        }
-    }
+    args.option("DELIMITER", delimiter).option("AFTER", input.key_marker.as_deref());
+    // Without a key, S3 ignores the upload.
+    args.option("UPLOAD", input.upload_id_marker.as_deref().filter(|_| input.key_marker.is_some()));
     let page = api.page(&input.bucket, &mut args, count).await?;
     let upload = |entry: &Vec<Value>| {
         let fields = pairs(&entry[3]);

@@ -16,6 +16,7 @@
 
 use crate::query::Query;
 use crate::signature::Signing;
+use crate::workarounds::add_last_elements;
 use hyper::header::{
     AUTHORIZATION, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES,
     HeaderName, HeaderValue, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE, RANGE,
@@ -121,7 +122,9 @@ impl S3Route for SecondPass {
         (second.method, second.uri, second.extensions) = (first.method, query.uri(&first.uri)?, first.extensions);
         second.extensions.insert(withheld);
         let response = self.0.call(Request::from_parts(second, first.input)).await;
-        let (head, body) = response.map_err(|_| s3_error!(InternalError))?.into_parts();
+        let mut response = response.map_err(|_| s3_error!(InternalError))?;
+        add_last_elements(&mut response);
+        let (head, body) = response.into_parts();
         let mut response = S3Response::with_status(body, head.status);
         response.headers = head.headers;
         Ok(response)

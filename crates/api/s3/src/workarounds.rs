@@ -4,8 +4,9 @@
 //! - GetObjectAttributes writes the ETag without quotes, unlike all other responses.
 //! - The location of a form's object is a URL.
 //! - A name that a response only repeats has no characters that XML forbids.
+//! - Versions and delete markers are listed in one order.
 
-use hyper::header::{AUTHORIZATION, DATE, HeaderValue};
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, DATE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use s3s::Body;
@@ -52,6 +53,19 @@ pub fn form_location(response: &mut Response<Body>, url: &str) {
         let url = quick_xml::escape::escape(url);
         *response.body_mut() = Body::from(format!("{before}<Location>{url}</Location>{after}"));
     }
+}
+
+/// An extension of a response: XML that belongs at the end of its root element.
+#[derive(Clone)]
+pub struct LastElements(pub Vec<u8>);
+
+/// Adds the [`LastElements`] of a response to its body.
+pub fn add_last_elements(response: &mut Response<Body>) {
+    let Some(LastElements(elements)) = response.extensions_mut().remove() else { return };
+    let xml = response.body().bytes().unwrap_or_default();
+    let (start, end) = xml.split_at(xml.iter().rposition(|byte| *byte == b'<').unwrap_or(0));
+    *response.body_mut() = Body::from([start, &elements, end].concat());
+    response.headers_mut().remove(CONTENT_LENGTH);
 }
 
 /// Whether XML 1.0 cannot contain a character, even escaped.

@@ -31,7 +31,9 @@ pub fn record(
     count: impl FnOnce(Body) -> Body,
 ) -> Body {
     let is_xml = match parts.method {
-        Method::PUT => address.key.is_empty() || query.has("acl") || query.has("tagging"),
+        Method::PUT => {
+            address.key.is_empty() || ["acl", "legal-hold", "retention", "tagging"].iter().any(|name| query.has(name))
+        }
         Method::POST => query.has("delete") || query.has("uploadId"),
         _ => false,
     };

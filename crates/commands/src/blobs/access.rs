@@ -11,6 +11,7 @@ use super::bucket::Bucket;
 use super::config::{ConfigKind, POLICY_SINCE_ROW};
 use super::policy::{Decision, Policy, Principal};
 use super::settings;
+use super::versioning::Versioning;
 use base::number::parse_i64;
 use base::{DbId, TimeMs};
 use engine::acl::{self, Account, Reason};
@@ -36,25 +37,49 @@ pub(super) fn authorize(call: &mut Call<'_>, bucket: Option<&Bucket>) -> Result<
     if call.session.s3_request.is_some() || call.session.user.is_server() {
         return Ok(());
     }
-    match bucket.map_or(Ok(Decision::Neither), |bucket| decide(call, bucket))? {
-        Decision::Allow => Ok(()),
-        Decision::Neither => acl::permit_keys(call),
-        Decision::Deny => {
-            acl::note_policy_denial(call.host, call.session, call.arg(2));
-            Err(Error::text("NOPERM the policy of the bucket denies this"))
-        }
+    let is_granted = bucket.map_or(Ok(false), |bucket| is_granted(call, bucket, None))?;
+    if is_granted { Ok(()) } else { acl::permit_keys(call) }
+}
+
+/// Refuses a command that does what another subcommand does, unless the user may also run that one on the blob. `rest` are its
+/// arguments after the name.
+pub(super) fn authorize_implied(call: &mut Call<'_>, subcommand: &[u8], rest: &[&[u8]]) -> Result<(), Error> {
+    if call.session.s3_request.is_some() || call.session.user.is_server() {
+        return Ok(());
+    }
+    let args = [&[b"blob", subcommand, call.arg(2), call.arg(3)], rest].concat();
+    let bucket = Bucket::decode(&call.tx.bucket(args[2])?.ok_or(super::NO_BUCKET)?);
+    match (is_granted(call, &bucket, Some(&args))?, refusal_of_sender(call, &args, call.session.db)) {
+        (_, None) | (true, Some(Reason::Key)) => Ok(()),
+        _ => Err(refuse!(
+            "NOPERM this also needs the permission for 'blob|{}'",
+            subcommand.to_ascii_lowercase().escape_ascii()
+        )),
     }
 }
 
-fn decide(call: &mut Call<'_>, bucket: &Bucket) -> Result<Decision, Error> {
+/// As [`authorize_implied`], but only without versioning. A command about versions then reaches the blob itself, so it must not evade
+/// the rules that were written for that.
+pub(super) fn authorize_unversioned(call: &mut Call<'_>, subcommand: &[u8], rest: &[&[u8]]) -> Result<(), Error> {
+    let is_versioned = Versioning::stored(&call.tx.bucket_settings(call.arg(2))?).is_some();
+    if is_versioned { Ok(()) } else { authorize_implied(call, subcommand, rest) }
+}
+
+/// Whether the policy allows `args`, or else the command itself. Fails if the policy denies that.
+fn is_granted(call: &mut Call<'_>, bucket: &Bucket, args: Option<&[&[u8]]>) -> Result<bool, Error> {
     let rows = call.tx.bucket_settings(call.arg(2))?;
-    let Some(text) = settings::find(&rows, ConfigKind::Policy.row()) else { return Ok(Decision::Neither) };
+    let Some(text) = settings::find(&rows, ConfigKind::Policy.row()) else { return Ok(false) };
     let time = |row| TimeMs(settings::find(&rows, row).and_then(parse_i64).unwrap_or(0));
     let (account, deletions) = (&*call.session.user, call.host.users().deletions());
     let is_owner = settings::find(&rows, "owner") == Some(account.name())
         && !deletions.is_of_earlier_user(account.name(), time("owner-since").max(bucket.created));
     let principal = Principal::new(Some(account), is_owner, time(POLICY_SINCE_ROW), deletions);
-    Ok(Policy::stored(text).decide(principal, &call.args.iter().collect::<Vec<_>>(), ""))
+    let decision = Policy::stored(text).decide(principal, args.unwrap_or(&call.args.iter().collect::<Vec<_>>()), "");
+    if decision == Decision::Deny {
+        acl::note_policy_denial(call.host, call.session, call.arg(2));
+        return Err(Error::text("NOPERM the policy of the bucket denies this"));
+    }
+    Ok(decision == Decision::Allow)
 }
 
 /// Why the ACL rules of the sender refuse a command in a database, if they do.
@@ -77,7 +102,14 @@ pub(super) fn refusal_of_sender(call: &Call<'_>, args: &[&[u8]], db: DbId) -> Op
 }
 
 /// Refuses a configuration whose author may not run this subcommand of BLOB on the whole bucket.
-pub(super) fn ensure_author_may(call: &Call<'_>, subcommand: &str, bucket: &[u8]) -> Result<(), Error> {
+pub(super) fn ensure_author_may(call: &mut Call<'_>, subcommand: &str, bucket: &[u8]) -> Result<(), Error> {
+    // Without versioning, the only version of a blob is the one that DEL deletes.
+    let is_only_version = subcommand == "delversion" && Versioning::stored(&call.tx.bucket_settings(bucket)?).is_none();
+    ensure_sender_may(call, if is_only_version { "del" } else { subcommand }, bucket)
+}
+
+/// As [`ensure_author_may`], for exactly this subcommand.
+pub(super) fn ensure_sender_may(call: &Call<'_>, subcommand: &str, bucket: &[u8]) -> Result<(), Error> {
     let blob = call.table.find(b"blob").expect("this is a BLOB command").spec;
     let arity = blob.subcommand(subcommand.as_bytes()).expect("the caller names a subcommand").arity;
     let mut args: Vec<&[u8]> = vec![b"blob", subcommand.as_bytes(), bucket];

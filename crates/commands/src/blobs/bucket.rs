@@ -1,27 +1,52 @@
 //! What is stored about a bucket.
 //!
 //! ```text
-//! created_ms:varint blob_count:varint blob_bytes:varint
+//! created_ms:varint blob_count:varint blob_bytes:varint [version_count:varint version_bytes:varint]
 //! ```
 //! A later release may add to the end.
 
 use base::codec::put_varint;
 use base::{Reader, TimeMs, Truncated};
 
-/// The stored properties of a bucket: its creation time, and the number and size of its blobs.
+/// The number and the size of the entries of a list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Total {
+    pub(super) count: u64,
+    pub(super) bytes: u64,
+}
+
+impl Total {
+    pub(super) fn add(&mut self, bytes: u64) {
+        (self.count, self.bytes) = (self.count + 1, self.bytes + bytes);
+    }
+
+    pub(super) fn remove(&mut self, bytes: u64) {
+        (self.count, self.bytes) = (self.count - 1, self.bytes - bytes);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Total, Truncated> {
+        Ok(Total { count: reader.varint()?, bytes: reader.varint()? })
+    }
+}
+
+/// The stored properties of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bucket {
     pub(super) created: TimeMs,
-    pub(super) blob_count: u64,
-    pub(super) blob_bytes: u64,
+    /// Its current blobs.
+    pub(super) blobs: Total,
+    /// Its earlier versions and delete markers. They are stored only if there are any.
+    pub(super) versions: Total,
 }
 
 impl Bucket {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(&mut out, self.created.0.max(0) as u64);
-        put_varint(&mut out, self.blob_count);
-        put_varint(&mut out, self.blob_bytes);
+        for total in [self.blobs].into_iter().chain((0 < self.versions.count).then_some(self.versions)) {
+            put_varint(&mut out, total.count);
+            put_varint(&mut out, total.bytes);
+        }
         out
     }
 
@@ -29,8 +54,9 @@ impl Bucket {
     pub(super) fn decode(bytes: &[u8]) -> Bucket {
         let mut reader = Reader::new(bytes);
         let mut read = || -> Result<Bucket, Truncated> {
-            let created = TimeMs(reader.varint()? as i64);
-            Ok(Bucket { created, blob_count: reader.varint()?, blob_bytes: reader.varint()? })
+            let (created, blobs) = (TimeMs(reader.varint()? as i64), Total::read(&mut reader)?);
+            let versions = if reader.is_empty() { Total::default() } else { Total::read(&mut reader)? };
+            Ok(Bucket { created, blobs, versions })
         };
         read().expect("only commands write properties")
     }

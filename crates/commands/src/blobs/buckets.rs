@@ -1,7 +1,8 @@
 //! Creating, listing and removing buckets.
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, Total};
 use super::events::publish_bucket_event;
+use super::versioning::{self, Versioning};
 use super::{bucket_of, settings, uploads};
 use engine::acl::ReadableKeys;
 use engine::call::{Call, Flow};
@@ -31,8 +32,14 @@ pub(super) fn create(call: &mut Call<'_>) -> Result<Flow, Error> {
     if call.tx.bucket(name)?.is_some() {
         return Err(Error::text("BUCKETEXISTS there is such a bucket"));
     }
-    let bucket = Bucket { created: call.now(), blob_count: 0, blob_bytes: 0 };
-    let settings = settings::read_pairs(call, 3)?;
+    let bucket = Bucket { created: call.now(), blobs: Total::default(), versions: Total::default() };
+    // Settings come in pairs, so this is never the name of one.
+    let has_lock = call.arg_count().is_multiple_of(2) && call.is_word(3, "OBJECTLOCK");
+    let mut settings = settings::read_pairs(call, 3 + usize::from(has_lock))?;
+    if has_lock {
+        versioning::ensure_available(call)?;
+        settings.extend(versioning::rows_with_object_lock());
+    }
     call.tx.put_bucket(name, &bucket.encode());
     settings::put(call, name, &settings);
     publish_bucket_event(call, StreamEvent::BUCKET_CREATED, name);
@@ -48,8 +55,11 @@ pub(super) fn drop_bucket(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
         found => found?,
     };
-    if bucket.blob_count > 0 {
+    if bucket.blobs.count > 0 {
         return Err(Error::text("NOTEMPTY the bucket has blobs"));
+    }
+    if bucket.versions.count > 0 {
+        return Err(Error::text("NOTEMPTY the bucket has earlier versions or delete markers"));
     }
     let files = uploads::remove_all(call, name)?;
     call.tx.remove_bucket(name);
@@ -61,11 +71,13 @@ pub(super) fn drop_bucket(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 pub(super) fn stat(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (_, bucket) = bucket_of(call)?;
-    call.reply.map(3);
-    for (name, value) in
-        [("blobs", bucket.blob_count as i64), ("bytes", bucket.blob_bytes as i64), ("time", bucket.created.0)]
-    {
+    let (name, Bucket { created, blobs, versions }) = bucket_of(call)?;
+    let mut facts = vec![("blobs", blobs.count as i64), ("bytes", blobs.bytes as i64), ("time", created.0)];
+    if Versioning::stored(&call.tx.bucket_settings(name)?).is_some() {
+        facts.extend([("versions", versions.count as i64), ("version-bytes", versions.bytes as i64)]);
+    }
+    call.reply.map(facts.len());
+    for (name, value) in facts {
         call.reply.bulk(name.as_bytes());
         call.reply.integer(value);
     }

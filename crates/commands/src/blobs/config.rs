@@ -1,5 +1,5 @@
-//! The configuration of a bucket: its policy, lifecycle rules and notifications. Each is a JSON document in the format of
-//! the AWS command line, stored as a row of the bucket's settings.
+//! The configuration of a bucket: its policy, lifecycle rules, notifications, versioning and object lock. Each is a JSON document
+//! in the format of the AWS command line, stored as a row of the bucket's settings.
 //!
 //! The names of these rows begin with a capital letter. BLOB SET of every release converts names to lowercase, so it cannot
 //! write them.
@@ -12,7 +12,8 @@ use super::document::Invalid;
 use super::lifecycle::Lifecycle;
 use super::notifications::Notifications;
 use super::policy::Policy;
-use super::{bucket_of, settings};
+use super::versioning::{self, ObjectLock, Versioning};
+use super::{access, bucket_of, settings};
 use engine::call::{Call, Flow};
 use engine::error::{Error, Limit};
 use engine::refuse;
@@ -32,6 +33,8 @@ impl ConfigKind {
             ConfigKind::Policy => "invalid policy: ",
             ConfigKind::Lifecycle => "invalid lifecycle configuration: ",
             ConfigKind::Notification => "invalid notification configuration: ",
+            ConfigKind::Versioning => "invalid versioning configuration: ",
+            ConfigKind::ObjectLock => "invalid object lock configuration: ",
         }
     }
 
@@ -43,6 +46,7 @@ impl ConfigKind {
         match self {
             ConfigKind::Policy | ConfigKind::Notification => 20 << 10,
             ConfigKind::Lifecycle => 64 << 10,
+            ConfigKind::Versioning | ConfigKind::ObjectLock => 1 << 10,
         }
     }
 }
@@ -80,7 +84,8 @@ pub(super) fn parse_cached<T>(
 }
 
 fn kind_of(call: &Call<'_>) -> Result<ConfigKind, Error> {
-    ConfigKind::named(call.arg(3)).ok_or(Error::text("ERR the configuration is POLICY, LIFECYCLE or NOTIFICATION"))
+    ConfigKind::named(call.arg(3))
+        .ok_or(Error::text("ERR the configuration is POLICY, LIFECYCLE, NOTIFICATION, VERSIONING or OBJECTLOCK"))
 }
 
 /// BLOB GETCONFIG bucket kind
@@ -91,6 +96,13 @@ pub(super) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
         None => call.reply.null(),
     }
     Ok(Flow::Done)
+}
+
+/// Whether the policy or the lifecycle rules among encoded settings would destroy earlier versions.
+fn destroys_versions(rows: &[u8]) -> Result<bool, Error> {
+    let rules = settings::find(rows, ConfigKind::Lifecycle.row()).map(Lifecycle::stored).transpose()?;
+    let policy = settings::find(rows, ConfigKind::Policy.row()).map(Policy::stored);
+    Ok(rules.is_some_and(|rules| rules.destroys_versions()) || policy.is_some_and(|policy| policy.grants_delversion()))
 }
 
 /// BLOB SETCONFIG bucket kind document. All partitions are locked.
@@ -106,6 +118,7 @@ pub(super) fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
     if kind.bytes_max() < text.len() {
         return Err(invalid(format!("it has more than {} bytes", kind.bytes_max())));
     }
+    let stored = call.tx.bucket_settings(bucket)?;
     let mut rows = vec![(kind.row().as_bytes().to_vec(), text.to_vec())];
     match kind {
         ConfigKind::Policy => {
@@ -114,6 +127,16 @@ pub(super) fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
         ConfigKind::Lifecycle => Lifecycle::parse(text).map_err(invalid)?.validate(call, bucket)?,
         ConfigKind::Notification => Notifications::parse(text).map_err(invalid)?.validate(call, bucket)?,
+        ConfigKind::Versioning => {
+            let state = Versioning::parse(text).map_err(invalid)?;
+            versioning::ensure_available(call).and(state.validate(&stored))?;
+            // These begin to take effect now, and nobody has needed the permission for them yet.
+            if Versioning::stored(&stored).is_none() && destroys_versions(&stored)? {
+                access::ensure_sender_may(call, "delversion", bucket)?;
+            }
+            rows[0].1 = state.document().into();
+        }
+        ConfigKind::ObjectLock => ObjectLock::parse(text).map_err(invalid).and(ObjectLock::validate(&stored))?,
     }
     settings::change(call, bucket, rows)?;
     call.reply.ok();
@@ -123,6 +146,9 @@ pub(super) fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// BLOB DELCONFIG bucket kind
 pub(super) fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
     let ((bucket, _), kind) = (bucket_of(call)?, kind_of(call)?);
+    if matches!(kind, ConfigKind::Versioning | ConfigKind::ObjectLock) {
+        return Err(Error::text("BUCKETSTATE versioning can only be suspended, and object lock cannot be turned off"));
+    }
     let exists = settings::find(&call.tx.bucket_settings(bucket)?, kind.row()).is_some();
     if exists {
         let rows = [kind.row()].into_iter().chain((kind == ConfigKind::Policy).then_some(POLICY_SINCE_ROW));

@@ -11,6 +11,10 @@ pub enum ConfigKind {
     Lifecycle,
     /// Which queues receive events.
     Notification,
+    /// Whether writes make versions.
+    Versioning,
+    /// Whether versions can be locked, and their default retention.
+    ObjectLock,
 }
 
 impl ConfigKind {
@@ -20,11 +24,14 @@ impl ConfigKind {
             ConfigKind::Policy => "Policy",
             ConfigKind::Lifecycle => "Lifecycle",
             ConfigKind::Notification => "Notification",
+            ConfigKind::Versioning => "Versioning",
+            ConfigKind::ObjectLock => "ObjectLock",
         }
     }
 
     pub(super) fn named(keyword: &[u8]) -> Option<ConfigKind> {
-        let all = [ConfigKind::Policy, ConfigKind::Lifecycle, ConfigKind::Notification];
+        use ConfigKind::{Lifecycle, Notification, ObjectLock, Policy, Versioning};
+        let all = [Policy, Lifecycle, Notification, Versioning, ObjectLock];
         all.into_iter().find(|kind| keyword.eq_ignore_ascii_case(kind.row().as_bytes()))
     }
 }

@@ -17,6 +17,7 @@ use super::notifications::{EventType, Notifications, Rule, Target};
 use super::{blob_of, settings};
 use base::TimeMs;
 use engine::blob_record::Record;
+use engine::blob_version::Version;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::further_keys::lock_if_free;
@@ -73,6 +74,7 @@ fn stream_event(event: EventType) -> Option<StreamEvent> {
         EventType::TagsPut => StreamEvent::PUT_TAGGING,
         EventType::TagsDeleted => StreamEvent::DELETE_TAGGING,
         EventType::Delete | EventType::Expired => StreamEvent::DELETE,
+        EventType::DeleteMarkerCreated | EventType::ExpiryMarkerCreated => StreamEvent::DELETE_MARKER_CREATED,
         EventType::Get => StreamEvent::GET,
         EventType::Head => StreamEvent::HEAD,
         EventType::AclPut => return None,
@@ -118,9 +120,14 @@ impl<'b> Events<'b> {
     /// Reads the notifications of a bucket.
     pub(super) fn of(call: &mut Call<'_>, bucket: &'b [u8]) -> Result<Events<'b>, Error> {
         let rows = call.tx.bucket_settings(bucket)?;
-        let notifications = Notifications::stored(&rows)?;
+        Events::with_settings(call, bucket, &rows)
+    }
+
+    /// As [`Events::of`], with the encoded settings of the bucket.
+    pub(super) fn with_settings(call: &Call<'_>, bucket: &'b [u8], rows: &[u8]) -> Result<Events<'b>, Error> {
+        let notifications = Notifications::stored(rows)?;
         let has_receivers = notifications.is_some() || call.host.bucket_listeners().is_some_and(|all| !all.is_empty());
-        let owner = has_receivers.then(|| settings::find(&rows, "owner").unwrap_or(b"default"));
+        let owner = has_receivers.then(|| settings::find(rows, "owner").unwrap_or(b"default"));
         let owner = String::from_utf8_lossy(owner.unwrap_or_default()).into_owned();
         Ok(Events { bucket, notifications, owner, reserved_rules: Vec::new() })
     }
@@ -157,10 +164,17 @@ impl<'b> Events<'b> {
     }
 
     /// Adds the reserved jobs, in the order of their reservation. `record` is `None` if the blob was removed.
-    pub(super) fn add(&self, call: &mut Call<'_>, reserved: Reserved, name: &[u8], record: Option<&Record>) {
+    pub(super) fn add(
+        &self,
+        call: &mut Call<'_>,
+        reserved: Reserved,
+        name: &[u8],
+        version: Version,
+        record: Option<&Record>,
+    ) {
         for (index, number, expires) in reserved.jobs {
             let Rule { id, target, .. } = &self.rules()[index];
-            let object = self.object(call, number.0 % BATCH_JOBS_MAX, encode_key(name), record);
+            let object = self.object(call, number.0 % BATCH_JOBS_MAX, encode_key(name), version, record);
             let body = self.message(call, Some(reserved.event), reserved.event.name(), id, object);
             let options = JobOptions { expires, ..JobOptions::default() };
             let job = NewJob { number, priority: 0, added_at: call.now(), options, body: body.as_bytes() };
@@ -170,17 +184,27 @@ impl<'b> Events<'b> {
         if let Some(event) = stream_event(reserved.event) {
             publish(call, event, (self.bucket, name), |call| {
                 // MinIO's clients expect the name as it is.
-                let object = self.object(call, 0, String::from_utf8_lossy(name).into_owned(), record);
+                let object = self.object(call, 0, String::from_utf8_lossy(name).into_owned(), version, record);
                 self.message(call, Some(reserved.event), event.name(), STREAM_RULE_ID, object)
             });
         }
     }
 
-    fn object(&self, call: &Call<'_>, job_index: u64, key: String, record: Option<&Record>) -> serde_json::Value {
+    fn object(
+        &self,
+        call: &Call<'_>,
+        job_index: u64,
+        key: String,
+        version: Version,
+        record: Option<&Record>,
+    ) -> serde_json::Value {
         // The version of the bucket's partition orders transactions, and the end of a job's number orders their jobs.
         let partition = call.tx.partition(call.tx.keyspace().partition_of(self.bucket)).expect("the bucket is locked");
         let sequencer = format!("{:016X}{job_index:04X}", partition.version().next().0);
         let mut object = json!({"key": key, "sequencer": sequencer});
+        if version.has_id {
+            object["versionId"] = version.id().to_string().into();
+        }
         if let Some(record) = record {
             object["size"] = record.bytes.into();
             object["eTag"] = record.etag().into();
@@ -199,7 +223,7 @@ impl<'b> Events<'b> {
     ) -> String {
         let (session, bucket) = (&*call.session, String::from_utf8_lossy(self.bucket));
         let principal = match access::sender(session) {
-            _ if event == Some(EventType::Expired) => "lifecycle".into(),
+            _ if matches!(event, Some(EventType::Expired | EventType::ExpiryMarkerCreated)) => "lifecycle".into(),
             Some(user) if user.is_server() => "root".into(),
             Some(user) => String::from_utf8_lossy(user.name()),
             None => "anonymous".into(),
@@ -239,13 +263,19 @@ impl<'b> Events<'b> {
 pub(super) fn publish_bucket_event(call: &mut Call<'_>, event: StreamEvent, bucket: &[u8]) {
     publish(call, event, (bucket, b""), |call| {
         let events = Events { bucket, notifications: None, owner: String::new(), reserved_rules: Vec::new() };
-        events.message(call, None, event.name(), STREAM_RULE_ID, events.object(call, 0, String::new(), None))
+        events.message(
+            call,
+            None,
+            event.name(),
+            STREAM_RULE_ID,
+            events.object(call, 0, String::new(), Version::default(), None),
+        )
     });
 }
 
-/// BLOB ACCESSED bucket name <GET | HEAD>. The commands that read cannot add events themselves, because they must not write.
+/// BLOB ACCESSED bucket name <GET | HEAD> [VERSION id]. The commands that read must not write, so they cannot add events.
 pub(super) fn accessed(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let ((bucket, record), name) = (blob_of(call)?, call.arg(3));
+    let ((bucket, record), name) = (blob_of(call, 5)?, call.arg(3));
     let event = match &call.arg(4).to_ascii_uppercase()[..] {
         b"GET" => EventType::Get,
         b"HEAD" => EventType::Head,
@@ -253,7 +283,7 @@ pub(super) fn accessed(call: &mut Call<'_>) -> Result<Flow, Error> {
     };
     let mut events = Events::of(call, bucket)?;
     let reserved = events.reserve(call, event, name)?;
-    events.add(call, reserved, name, Some(&record));
+    events.add(call, reserved, name, record.version, Some(&record));
     call.reply.ok();
     Ok(Flow::Done)
 }

@@ -1,4 +1,4 @@
-//! The lifecycle rules of a bucket: which blobs and uploads expire, and when.
+//! The lifecycle rules of a bucket: which blobs, versions and uploads expire, and when.
 //!
 //! As in S3, an age in days is rounded up to the next midnight UTC. So nothing new expires during a day unless the rules or
 //! the tags change.
@@ -10,6 +10,7 @@
 use super::access;
 use super::config::{Cache, ConfigKind, parse_cached};
 use super::document::{self, Invalid, Object};
+use super::versioning::Versioning;
 use base::TimeMs;
 use engine::call::Call;
 use engine::error::Error;
@@ -55,6 +56,15 @@ enum Expiration {
     Date(TimeMs),
 }
 
+/// When an earlier version expires. Both conditions must hold.
+#[derive(Clone, Copy, Debug)]
+struct Noncurrent {
+    /// The days since it was superseded.
+    days: Option<i64>,
+    /// The earlier versions of its name that are newer.
+    newer_count: usize,
+}
+
 /// The conditions of a rule, all of which must hold.
 #[derive(Debug, Default)]
 struct Filter {
@@ -70,6 +80,9 @@ struct Rule {
     is_enabled: bool,
     filter: Filter,
     expiration: Option<Expiration>,
+    noncurrent: Option<Noncurrent>,
+    /// It removes a delete marker at once if that is the only version of its name.
+    removes_markers: bool,
     abort_days: Option<i64>,
 }
 
@@ -138,7 +151,7 @@ fn parse_date(text: &str) -> Result<TimeMs, Invalid> {
     Lifecycle::date_of(text).ok_or_else(|| format!("the date {text:?} is not a midnight UTC in ISO 8601"))
 }
 
-/// Returns `None` for `ExpiredObjectDeleteMarker`, because there are no delete markers.
+/// Returns `None` for `ExpiredObjectDeleteMarker`.
 fn parse_expiration(expiration: Object<'_>) -> Result<Option<Expiration>, Invalid> {
     let marker = expiration.member("ExpiredObjectDeleteMarker");
     let marker =
@@ -160,11 +173,9 @@ impl Rule {
         };
         let filter = Filter::parse(rule)?;
         let expiration = rule.object("Expiration", &["Days", "Date", "ExpiredObjectDeleteMarker"])?;
-        // As in an S3 bucket that never had versioning, this is valid but finds nothing to remove.
         let noncurrent = rule.object("NoncurrentVersionExpiration", &["NoncurrentDays", "NewerNoncurrentVersions"])?;
-        if let Some(noncurrent) = noncurrent {
-            noncurrent.number("NoncurrentDays", DAYS).and(noncurrent.number("NewerNoncurrentVersions", DAYS))?;
-        }
+        let number = |name| noncurrent.map_or(Ok(None), |noncurrent| noncurrent.number(name, DAYS));
+        let (days, newer_count) = (number("NoncurrentDays")?, number("NewerNoncurrentVersions")?);
         let abort_days = match rule.object("AbortIncompleteMultipartUpload", &["DaysAfterInitiation"])? {
             Some(abort) => Some(abort.number("DaysAfterInitiation", DAYS)?.ok_or("DaysAfterInitiation is missing")?),
             None if expiration.is_none() && noncurrent.is_none() => return Err("a rule has no action".to_owned()),
@@ -173,8 +184,18 @@ impl Rule {
         if abort_days.is_some() && (!filter.tags.is_empty() || filter.larger_than.or(filter.smaller_than).is_some()) {
             return Err("a rule that aborts uploads can filter only by prefix".to_owned());
         }
-        let expiration = expiration.map(parse_expiration).transpose()?.flatten();
-        Ok(Rule { id: rule.text("ID")?.unwrap_or_default().to_owned(), is_enabled, filter, expiration, abort_days })
+        let marker = expiration.and_then(|expiration| expiration.member("ExpiredObjectDeleteMarker"));
+        Ok(Rule {
+            id: rule.text("ID")?.unwrap_or_default().to_owned(),
+            is_enabled,
+            filter,
+            expiration: expiration.map(parse_expiration).transpose()?.flatten(),
+            noncurrent: days
+                .or(newer_count)
+                .map(|_| Noncurrent { days, newer_count: newer_count.unwrap_or(0) as usize }),
+            removes_markers: marker.is_some_and(|value| *value == true),
+            abort_days,
+        })
     }
 }
 
@@ -208,14 +229,23 @@ impl Lifecycle {
     }
 
     /// Checks that the author of new rules could remove what they remove.
-    pub(super) fn validate(&self, call: &Call<'_>, bucket: &[u8]) -> Result<(), Error> {
+    pub(super) fn validate(&self, call: &mut Call<'_>, bucket: &[u8]) -> Result<(), Error> {
         if self.blob_prefixes().next().is_some() {
             access::ensure_author_may(call, "del", bucket)?;
+        }
+        let is_versioned = Versioning::stored(&call.tx.bucket_settings(bucket)?).is_some();
+        if is_versioned && self.destroys_versions() {
+            access::ensure_author_may(call, "delversion", bucket)?;
         }
         if self.upload_prefixes().next().is_some() {
             access::ensure_author_may(call, "abort", bucket)?;
         }
         Ok(())
+    }
+
+    /// Whether a rule removes earlier versions.
+    pub(super) fn destroys_versions(&self) -> bool {
+        self.rules.iter().any(|rule| rule.noncurrent.is_some())
     }
 
     /// When a blob expires, and the ID of the rule that says so. `day_ms` is the length of a day.
@@ -228,6 +258,40 @@ impl Lifecycle {
             Some((time, &*rule.id))
         });
         times.min_by_key(|(time, _)| *time)
+    }
+
+    /// When an earlier version expires, which has `newer_count` earlier versions after it.
+    pub(super) fn version_expiry(
+        &self,
+        version: Candidate<'_>,
+        superseded: TimeMs,
+        newer_count: usize,
+        day_ms: i64,
+    ) -> Option<TimeMs> {
+        let rules = self.rules.iter().filter(|rule| rule.filter.matches(version)).filter_map(|rule| rule.noncurrent);
+        let rules = rules.filter(|rule| rule.newer_count <= newer_count);
+        rules.map(|rule| rule.days.map_or(superseded, |days| after_days(superseded, days, day_ms))).min()
+    }
+
+    /// When a delete marker expires that is the only version of its name.
+    pub(super) fn marker_expiry(&self, marker: Candidate<'_>, day_ms: i64) -> Option<TimeMs> {
+        let times =
+            self.rules.iter().filter(|rule| rule.filter.matches(marker)).filter_map(|rule| match rule.expiration {
+                Some(Expiration::Days(days)) => Some(after_days(marker.modified, days, day_ms)),
+                _ => rule.removes_markers.then_some(marker.modified),
+            });
+        times.min()
+    }
+
+    /// The highest count of newer versions that a rule asks for.
+    pub(super) fn newer_count_max(&self) -> usize {
+        self.rules.iter().filter_map(|rule| Some(rule.noncurrent?.newer_count)).max().unwrap_or(0)
+    }
+
+    /// The prefixes under which earlier versions or delete markers can expire.
+    pub(super) fn version_prefixes(&self) -> impl Iterator<Item = &[u8]> {
+        let applies = |rule: &&Rule| rule.noncurrent.is_some() || rule.removes_markers || rule.expiration.is_some();
+        self.rules.iter().filter(applies).map(|rule| &rule.filter.prefix[..])
     }
 
     /// When an upload is aborted.

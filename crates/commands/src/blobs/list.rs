@@ -21,14 +21,17 @@ use wire::reply::Reply;
 /// Most blobs and prefixes of a page, as in S3.
 const PAGE_COUNT_MAX: usize = 1_000;
 
+#[derive(Clone)]
 pub(super) struct Page<'c> {
     prefix: &'c [u8],
     delimiter: &'c [u8],
     after: &'c [u8],
     /// Of uploads: the last one of the name in `after`. Without it, the page begins with the next name.
     after_upload: Option<BlobFileId>,
+    /// The same of versions.
+    after_version: Option<&'c [u8]>,
     count_max: usize,
-    /// Blobs or uploads on the page.
+    /// Blobs, uploads or versions on the page.
     count: usize,
     /// Entries as in `uploads.rs`, and their records. Blobs are written at once, because a page has many.
     pub(super) uploads: Vec<(Vec<u8>, Record)>,
@@ -45,6 +48,7 @@ impl<'c> Page<'c> {
             delimiter: b"",
             after: b"",
             after_upload: None,
+            after_version: None,
             count_max: PAGE_COUNT_MAX,
             count: 0,
             uploads: Vec::new(),
@@ -62,6 +66,8 @@ impl<'c> Page<'c> {
                 page.after = call.arg(at + 1);
             } else if call.is_word(at, "UPLOAD") {
                 page.after_upload = BlobFileId::parse(call.arg(at + 1));
+            } else if call.is_word(at, "VERSION") && call.is_word(1, "VERSIONS") {
+                page.after_version = Some(call.arg(at + 1));
             } else if call.is_word(at, "COUNT") {
                 let count = usize::try_from(call.integer(at + 1)?).ok().filter(|count| *count > 0);
                 let count = count.ok_or(refuse!("ERR COUNT is an integer from 1 on"))?;
@@ -84,7 +90,7 @@ impl<'c> Page<'c> {
     }
 
     /// Where the walk begins.
-    fn start(&self) -> Vec<u8> {
+    pub(super) fn start(&self) -> Vec<u8> {
         if self.after < self.prefix {
             return self.prefix.to_vec();
         }
@@ -105,6 +111,31 @@ impl<'c> Page<'c> {
         }
     }
 
+    /// The name and the ID of the version after which the page begins, if that is within the versions of a name.
+    pub(super) fn after_version(&self) -> Option<(&'c [u8], &'c [u8])> {
+        self.after_version.filter(|_| self.start() == [self.after, b"\0"].concat()).map(|id| (self.after, id))
+    }
+
+    /// The same page with room for one more entry, which shows whether this one is cut.
+    pub(super) fn longer_by_one(&self) -> Page<'c> {
+        Page { count_max: self.count_max + 1, ..self.clone() }
+    }
+
+    /// The names and common prefixes so far.
+    pub(super) fn entry_count(&self) -> usize {
+        self.count + self.prefixes.len()
+    }
+
+    /// Whether a name belongs to the common prefix that was counted last.
+    pub(super) fn is_in_last_prefix(&self, name: &[u8]) -> bool {
+        self.prefixes.last().is_some_and(|prefix| name.starts_with(prefix))
+    }
+
+    /// Whether the page ends with this name, and another page follows.
+    pub(super) fn is_cut_after(&self, name: &[u8]) -> bool {
+        self.is_cut && name == self.last
+    }
+
     pub(super) fn add_upload(&mut self, entry: &[u8], record: &[u8]) -> Walk {
         self.pass(split(entry).0).unwrap_or_else(|| {
             self.uploads.push((entry.to_vec(), Record::decode(record)));
@@ -120,11 +151,11 @@ impl<'c> Page<'c> {
     }
 
     /// Counts the next name. Returns `None` if it is on the page itself, else where the walk goes on.
-    fn pass(&mut self, name: &[u8]) -> Option<Walk> {
+    pub(super) fn pass(&mut self, name: &[u8]) -> Option<Walk> {
         if !name.starts_with(self.prefix) {
             return Some(Walk::End);
         }
-        if self.count + self.prefixes.len() == self.count_max {
+        if self.entry_count() == self.count_max {
             self.is_cut = true;
             return Some(Walk::End);
         }
@@ -142,7 +173,7 @@ impl<'c> Page<'c> {
 
 impl Page<'_> {
     /// Common prefixes, and where the next page begins.
-    fn reply_prefixes(&self, call: &mut Call<'_>) {
+    pub(super) fn reply_prefixes(&self, call: &mut Call<'_>) {
         call.reply.array(self.prefixes.len());
         for prefix in &self.prefixes {
             call.reply.bulk(prefix);
@@ -158,7 +189,7 @@ impl Page<'_> {
     pub(super) fn reply_end(&self, call: &mut Call<'_>) {
         self.reply_prefixes(call);
         let last = self.uploads.last().map(|(entry, _)| split(entry));
-        match last.filter(|(name, _)| self.is_cut && *name == self.last) {
+        match last.filter(|(name, _)| self.is_cut_after(name)) {
             Some((_, id)) => {
                 call.reply.bulk(BlobFileId(id.try_into().expect("it has 16 bytes")).to_string().as_bytes());
             }

@@ -5,6 +5,11 @@
 //! | `buckets.rs` | creating, listing and removing buckets                           |
 //! | `settings.rs` | settings of buckets                                             |
 //! | `write.rs`   | BLOB CHECK, PUT, COMMIT, DEL, FIELD                              |
+//! | `place.rs`   | what a write or a deletion does to the versions of a name        |
+//! | `history.rs` | where these versions are stored                                  |
+//! | `versions.rs` | BLOB VERSIONS, DELVERSION                                       |
+//! | `locks.rs`   | BLOB RETAIN, HOLD, BYPASS                                        |
+//! | `versioning.rs` | the configuration of versioning and object lock               |
 //! | `options.rs` | what these commands say about a blob beside its bytes            |
 //! | `uploads.rs` | uploads that come in parts                                       |
 //! | `read.rs`    | BLOB GET, HEAD, OPEN                                             |
@@ -24,7 +29,7 @@
 //!
 //! Access control sees a blob as the key `bucket/name`.
 //!
-//! Not done: versions. Only the HTTP API copies blobs, because that needs links to files.
+//! Only the HTTP API copies blobs, because that needs links to files.
 
 mod access;
 mod access_keys;
@@ -34,21 +39,27 @@ pub mod config;
 mod document;
 mod events;
 mod expire;
-mod files;
+pub mod files;
+mod history;
 pub mod lifecycle;
 mod list;
+mod locks;
 mod notifications;
 mod options;
+mod place;
 pub mod policy;
 pub mod quota;
 mod read;
 mod settings;
 pub mod uploads;
+pub mod versioning;
+mod versions;
 mod write;
 
 use base::{BlobFileId, Reader};
 use bucket::Bucket;
 use engine::blob_record::{Body, Fields, Record, read_files};
+use engine::blob_version::VersionId;
 use engine::call::Call;
 use engine::elements::Elements;
 use engine::error::Error;
@@ -57,7 +68,7 @@ use engine::refuse;
 use engine::route::{Data, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::names::{List, NAME_BYTES_MAX, is_bucket_name};
+use keyspace::names::{NAME_BYTES_MAX, is_bucket_name};
 use wire::args::Args;
 
 pub use notifications::{NOTIFICATION_RULES_MAX, notified_databases, notifies_reads};
@@ -111,9 +122,8 @@ static COMMANDS: &[Spec] = &[Spec {
         },
         Spec {
             name: "accessed",
-            arity: Arity::Exactly(5),
             summary: "Adds the event for a read of a blob to the queues that want it. The S3 API calls this.",
-            syntax: "bucket name <GET | HEAD>",
+            syntax: "bucket name <GET | HEAD> [VERSION id]",
             handler: events::accessed,
             touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
             ..WRITE
@@ -122,7 +132,8 @@ static COMMANDS: &[Spec] = &[Spec {
             name: "begin",
             arity: Arity::AtLeast(4),
             summary: "Starts a multipart upload; returns its ID.",
-            syntax: "bucket name [TYPE media-type] [META field value [META field value ...]]",
+            syntax: "bucket name [TYPE media-type] [RETAIN <GOVERNANCE | COMPLIANCE> until] [HOLD <ON | OFF>] \
+                     [META field value [META field value ...]]",
             handler: uploads::begin,
             ..WRITE
         },
@@ -139,6 +150,16 @@ static COMMANDS: &[Spec] = &[Spec {
             ..READ
         },
         Spec {
+            name: "bypass",
+            arity: Arity::AtLeast(6),
+            flags: Flags::WRITE.and(Flags::ADMIN),
+            summary: "Runs DELVERSION or RETAIN with these arguments, even if the version is retained in governance mode.",
+            syntax: "bucket name <DELVERSION | RETAIN> argument [argument ...]",
+            handler: locks::bypass,
+            touches: Touches::keys(&[KeyUse::RM_DELETE]),
+            ..WRITE
+        },
+        Spec {
             name: "check",
             arity: Arity::AtLeast(4),
             summary: "Checks the conditions of PUT and COMMIT without storing anything. OFFSET is where the body will end, for the quota.",
@@ -152,6 +173,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Completes an upload made over HTTP; returns the blob's ETag. Without PART, all uploaded parts are used. \
                       SIZE and CRC64 refuse other content.",
             syntax: "bucket name upload [TYPE media-type] [IFMATCH etag] [IFNONEMATCH etag] [ETAG etag] [SIZE bytes] [CRC64 checksum] \
+                     [RETAIN <GOVERNANCE | COMPLIANCE> until] [HOLD <ON | OFF>] [WITHVERSION] \
                      [PART number etag [PART number etag ...]] [META field value [META field value ...]]",
             handler: write::commit,
             ..WRITE
@@ -159,8 +181,8 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "create",
             arity: Arity::AtLeast(3),
-            summary: "Creates a bucket with the given settings.",
-            syntax: "bucket [name value [name value ...]]",
+            summary: "Creates a bucket with the given settings. OBJECTLOCK enables versioning and object lock.",
+            syntax: "bucket [OBJECTLOCK] [name value [name value ...]]",
             handler: buckets::create,
             ..WRITE
         },
@@ -168,8 +190,8 @@ static COMMANDS: &[Spec] = &[Spec {
             name: "del",
             arity: Arity::AtLeast(4),
             flags: Flags::WRITE.and(Flags::FAST),
-            summary: "Deletes a blob; returns the number of blobs deleted.",
-            syntax: "bucket name [IFMATCH etag]",
+            summary: "Deletes a blob; returns the number of blobs deleted. With versioning, it adds a delete marker.",
+            syntax: "bucket name [IFMATCH etag] [WITHVERSION]",
             handler: write::delete,
             touches: Touches::keys(&[KeyUse::RM_DELETE]),
             ..WRITE
@@ -183,6 +205,15 @@ static COMMANDS: &[Spec] = &[Spec {
             syntax: "bucket <POLICY | LIFECYCLE | NOTIFICATION>",
             handler: config::delete,
             touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
+            ..WRITE
+        },
+        Spec {
+            name: "delversion",
+            flags: Flags::WRITE.and(Flags::FAST),
+            summary: "Destroys a version; returns `blob`, `marker`, or null if there is none.",
+            syntax: "bucket name id [IFMATCH etag]",
+            handler: versions::delete,
+            touches: Touches::keys(&[KeyUse::RM_DELETE]),
             ..WRITE
         },
         Spec {
@@ -208,9 +239,9 @@ static COMMANDS: &[Spec] = &[Spec {
         },
         Spec {
             name: "field",
-            arity: Arity::Exactly(6),
+            arity: Arity::AtLeast(6),
             summary: "Sets a metadata field of a blob. An empty value removes the field.",
-            syntax: "bucket name field value",
+            syntax: "bucket name field value [VERSION id]",
             handler: write::field,
             touches: Touches::varying(use_of_field),
             ..WRITE
@@ -226,27 +257,36 @@ static COMMANDS: &[Spec] = &[Spec {
         },
         Spec {
             name: "get",
+            arity: Arity::AtLeast(4),
             summary: "Returns the contents of a small blob.",
-            syntax: "bucket name",
+            syntax: "bucket name [VERSION id]",
             handler: read::get,
             ..READ
         },
         Spec {
             name: "getconfig",
             complexity: "O(N) for N bytes of settings",
-            summary: "Returns the policy, lifecycle rules or notifications of a bucket as JSON, or null.",
-            syntax: "bucket <POLICY | LIFECYCLE | NOTIFICATION>",
+            summary: "Returns a configuration of a bucket as JSON, or null.",
+            syntax: "bucket <POLICY | LIFECYCLE | NOTIFICATION | VERSIONING | OBJECTLOCK>",
             handler: config::get,
             ..READ
         },
         Spec {
             name: "head",
-            summary: "Returns the metadata of a blob: size, etag, time, type, meta.",
-            syntax: "bucket name",
+            arity: Arity::AtLeast(4),
+            summary: "Returns the metadata of a blob: size, etag, time, type, its version and lock if it has them, and meta.",
+            syntax: "bucket name [VERSION id]",
             handler: read::head,
             ..READ
         },
         HELP,
+        Spec {
+            name: "hold",
+            summary: "Sets or releases the legal hold of a version.",
+            syntax: "bucket name <ON | OFF> [VERSION id]",
+            handler: locks::hold,
+            ..WRITE
+        },
         Spec {
             name: "list",
             arity: Arity::AtLeast(4),
@@ -259,8 +299,9 @@ static COMMANDS: &[Spec] = &[Spec {
         },
         Spec {
             name: "open",
+            arity: Arity::AtLeast(4),
             summary: "Returns what the HTTP API needs to send a blob: its record, and a small body or the files of a large one.",
-            syntax: "bucket name",
+            syntax: "bucket name [VERSION id]",
             handler: read::open,
             ..READ
         },
@@ -285,8 +326,16 @@ static COMMANDS: &[Spec] = &[Spec {
             name: "put",
             summary: "Stores a blob; returns its ETag. In a script, the value has at most 48 KiB.",
             syntax: "bucket name value [TYPE media-type] [IFMATCH etag] [IFNONEMATCH etag] [ETAG etag] \
+                     [RETAIN <GOVERNANCE | COMPLIANCE> until] [HOLD <ON | OFF>] [WITHVERSION] \
                      [META field value [META field value ...]]",
             handler: write::put,
+            ..WRITE
+        },
+        Spec {
+            name: "retain",
+            summary: "Sets or extends the retention of a version, until a Unix time in milliseconds.",
+            syntax: "bucket name <GOVERNANCE until | COMPLIANCE until | NONE> [VERSION id]",
+            handler: locks::retain,
             ..WRITE
         },
         Spec {
@@ -303,8 +352,8 @@ static COMMANDS: &[Spec] = &[Spec {
             flags: Flags::WRITE.and(Flags::DENYOOM),
             scope: Scope::Whole,
             complexity: "O(N) for N bytes of settings",
-            summary: "Replaces the policy, lifecycle rules or notifications of a bucket.",
-            syntax: "bucket <POLICY | LIFECYCLE | NOTIFICATION> json",
+            summary: "Replaces a configuration of a bucket.",
+            syntax: "bucket <POLICY | LIFECYCLE | NOTIFICATION | VERSIONING | OBJECTLOCK> json",
             handler: config::set,
             touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
             ..WRITE
@@ -320,7 +369,7 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "stat",
             arity: Arity::Exactly(3),
-            summary: "Returns the statistics of a bucket: blobs, bytes, time.",
+            summary: "Returns the statistics of a bucket: blobs, bytes, time, and with versioning also versions and version-bytes.",
             syntax: "bucket",
             handler: buckets::stat,
             ..READ
@@ -333,6 +382,16 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Returns a page of the incomplete multipart uploads whose names have a prefix.",
             syntax: "bucket prefix [DELIMITER delimiter] [AFTER after] [UPLOAD upload] [COUNT count]",
             handler: uploads::uploads,
+            ..READ
+        },
+        Spec {
+            name: "versions",
+            arity: Arity::AtLeast(4),
+            flags: Flags::READONLY,
+            complexity: "O(log(N)+M) for a bucket with N versions and a page of M",
+            summary: "Lists the versions and delete markers of the names with a prefix, newest first.",
+            syntax: "bucket prefix [DELIMITER delimiter] [AFTER after] [VERSION id] [COUNT count]",
+            handler: versions::list,
             ..READ
         },
     ],
@@ -355,6 +414,7 @@ fn use_of_settings(args: &Args<'_>) -> KeyUse {
 
 const NO_BUCKET: Error = Error::text("NOBUCKET there is no such bucket");
 const NO_BLOB: Error = Error::text("NOBLOB there is no such blob");
+const NO_VERSION: Error = Error::text("NOVERSION there is no such version");
 
 /// The bucket in the second argument, which must exist.
 ///
@@ -377,12 +437,25 @@ fn name_of<'c>(call: &Call<'c>) -> Result<&'c [u8], Error> {
     Ok(name)
 }
 
-/// The blob that a command names, which must exist.
-fn blob_of<'c>(call: &mut Call<'c>) -> Result<(&'c [u8], Record), Error> {
+/// The bucket and the blob that a command names, as [`version_of`].
+fn blob_of<'c>(call: &mut Call<'c>, at: usize) -> Result<(&'c [u8], Record), Error> {
     let (bucket, _) = bucket_of(call)?;
+    Ok((bucket, version_of(call, bucket, at)?))
+}
+
+/// The blob that a command names, which must exist. From argument `at` on, it has `VERSION id` or nothing.
+fn version_of(call: &mut Call<'_>, bucket: &[u8], at: usize) -> Result<Record, Error> {
     let name = name_of(call)?;
-    let record = call.tx.blob(List::Blobs(bucket), name)?.ok_or(NO_BLOB)?;
-    Ok((bucket, Record::decode(&record)))
+    if call.arg_count() == at {
+        return history::current(&mut call.tx, bucket, name)?.ok_or(NO_BLOB);
+    }
+    if call.arg_count() != at + 2 || !call.is_word(at, "VERSION") {
+        return Err(Error::Syntax);
+    }
+    access::authorize_unversioned(call, call.arg(1), &call.args.iter().take(at).skip(4).collect::<Vec<_>>())?;
+    let id = VersionId::parse(call.arg(at + 1)).ok_or(NO_VERSION)?;
+    let record = history::find(&mut call.tx, bucket, name, id)?.ok_or(NO_VERSION)?;
+    if record.version.is_marker { Err(Error::text("MARKER the version is a delete marker")) } else { Ok(record) }
 }
 
 /// Files and their lengths, in order.

@@ -44,9 +44,11 @@ pub(super) enum EventType {
     AclPut,
     Get,
     Head,
+    DeleteMarkerCreated,
+    ExpiryMarkerCreated,
 }
 
-/// The names of the types, in their order, and then those of events that occur only with versioning.
+/// The names of the types, in their order.
 const EVENT_NAMES: [&str; 13] = [
     "ObjectCreated:Put",
     "ObjectCreated:Post",

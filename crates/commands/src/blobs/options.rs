@@ -1,7 +1,9 @@
 //! What a command says about a blob beside its bytes: `TYPE text/plain IFMATCH etag META owner ann`.
 
+use super::locks::{read_hold, read_retention};
 use base::number::parse_u64;
 use engine::blob_record::{Fields, META_BYTES_MAX, PROPERTIES_BYTES_MAX, Record, is_property};
+use engine::blob_version::Lock;
 use engine::call::Call;
 use engine::error::Error;
 use engine::refuse;
@@ -23,6 +25,9 @@ pub(super) struct Options<'c> {
     pub(super) offset: Option<u64>,
     /// Numbers and ETags of the parts that the blob gets; `None` for all.
     pub(super) parts: Option<Vec<(u32, Sum)>>,
+    pub(super) lock: Lock,
+    /// The reply also has the ID of the new version.
+    pub(super) with_version: bool,
 }
 
 /// What BLOB COMMIT demands of the bytes of its upload.
@@ -98,6 +103,14 @@ impl<'c> Options<'c> {
             } else if call.is_word(at, "META") {
                 options.fields.push((value(1)?.to_ascii_lowercase(), value(2)?.to_vec()));
                 at += 1;
+            } else if call.is_word(at, "RETAIN") {
+                options.lock.retention = Some(read_retention(call, at + 1)?);
+                at += 1;
+            } else if call.is_word(at, "HOLD") {
+                options.lock.hold = Some(read_hold(call, at + 1)?);
+            } else if call.is_word(at, "WITHVERSION") {
+                options.with_version = true;
+                at -= 1;
             } else {
                 return Err(Error::Syntax);
             }
@@ -115,6 +128,8 @@ impl<'c> Options<'c> {
         let is_new = |name: &[u8]| !name.starts_with(b"::") && self.fields.iter().all(|(said, _)| said != name);
         let inherited: Fields = upload.fields.iter().filter(|(name, _)| is_new(name)).cloned().collect();
         self.fields.extend(inherited);
+        let Lock { retention, hold } = upload.version.lock;
+        self.lock = Lock { retention: self.lock.retention.or(retention), hold: self.lock.hold.or(hold) };
         ensure_short(&self.media_type, &self.fields)
     }
 

@@ -1,4 +1,4 @@
-//! The quota `bucket-bytes`, which covers blobs and the parts of incomplete uploads. It is checked under the bucket's lock.
+//! The quota `bucket-bytes`, which covers all versions of blobs, and the parts of incomplete uploads. It is checked under the bucket's lock.
 //!
 //! The parts are added up for each check. A stored sum would be wrong after a node of an earlier release has led.
 
@@ -33,7 +33,8 @@ fn uploads_of(tx: &mut Tx<'_>, bucket: &[u8]) -> Result<(u64, u64), Stop> {
 /// The journal cannot be read.
 pub fn used_bytes(tx: &mut Tx<'_>, bucket: &[u8]) -> Result<u64, Stop> {
     let (_, upload_bytes) = uploads_of(tx, bucket)?;
-    Ok(upload_bytes + tx.bucket(bucket)?.map_or(0, |properties| Bucket::decode(&properties).blob_bytes))
+    let stored = tx.bucket(bucket)?.map(|properties| Bucket::decode(&properties));
+    Ok(upload_bytes + stored.map_or(0, |stored| stored.blobs.bytes + stored.versions.bytes))
 }
 
 /// Refuses to replace a blob or a part of `old_bytes` by a larger one that does not fit.

@@ -12,11 +12,12 @@
 
 use super::list::Page;
 use super::options::{Options, Sum};
-use super::{bucket_of, name_of, put_fields, quota};
+use super::{bucket_of, locks, name_of, put_fields, quota};
 use base::number::parse_i64;
 use base::{BlobFileId, TimeMs};
 use engine::abort::Ending;
 use engine::blob_record::{Body, Record};
+use engine::blob_version::Version;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::host::Upload;
@@ -130,6 +131,8 @@ impl Begun {
 pub(super) fn begin(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (bucket, _) = bucket_of(call)?;
     let (name, options) = (name_of(call)?, Options::read(call, 4)?);
+    let rows = call.tx.bucket_settings(bucket)?;
+    locks::admit(call, &rows, options.lock)?;
     quota::admit_upload(call, bucket)?;
     // Uploads of one name are in the order in which they began.
     let mut id = [0; ID_BYTES];
@@ -137,15 +140,8 @@ pub(super) fn begin(call: &mut Call<'_>) -> Result<Flow, Error> {
     id[..6].copy_from_slice(&call.now().0.to_be_bytes()[2..]);
     let mut fields = options.fields;
     fields.push((BEGUN.to_vec(), call.now().0.to_string().into_bytes()));
-    let record = Record {
-        bytes: 0,
-        modified: call.now(),
-        sum: Vec::new(),
-        parts: 0,
-        media_type: options.media_type.to_vec(),
-        fields,
-        body: Body::Files(Vec::new()),
-    };
+    let version = Version { lock: options.lock, ..Version::default() };
+    let record = Record { media_type: options.media_type.to_vec(), fields, version, ..Record::empty(call.now()) };
     call.tx.put_blob(List::Uploads(bucket), &entry_of(name, BlobFileId(id)), &record.encode())?;
     call.reply.bulk(BlobFileId(id).to_string().as_bytes());
     Ok(Flow::Done)
@@ -185,6 +181,7 @@ pub(super) fn part(call: &mut Call<'_>) -> Result<Flow, Error> {
         media_type: Vec::new(),
         fields,
         body: Body::Files(file.blob_files),
+        version: Version::default(),
     };
     call.tx.put_blob(begun.parts(), &number.to_be_bytes(), &part.encode())?;
     begun.record.bytes = begun.record.bytes - old_bytes + part.bytes;

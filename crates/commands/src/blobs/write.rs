@@ -5,100 +5,82 @@
 
 use super::events::{Events, Reserved};
 use super::notifications::EventType;
-use super::options::{Options, ensure_short};
+use super::options::{Options, Sum, ensure_short};
+use super::place::{Place, TOO_MANY_BODIES};
 use super::uploads::{self, Begun};
-use super::{Bucket, Files, bucket_of, files_of, name_of, quota};
+use super::{Files, blob_of, history, locks};
 use base::BlobFileId;
 use base::checksum::Crc64;
 use engine::blob_record::{Body, RECORD_FILES_MAX, Record, put_files};
+use engine::blob_version::Version;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::host::Upload;
 use engine::refuse;
 use engine::staging::INLINE_BYTES_MAX;
-use keyspace::names::List;
 
-/// What [`store`] replaces.
-pub(super) struct Place<'c> {
-    bucket_name: &'c [u8],
-    bucket: Bucket,
-    name: &'c [u8],
-    old: Option<(Record, Files)>,
+/// Checks the conditions and the lock of a write.
+fn admit(call: &mut Call<'_>, place: &Place<'_>, options: &Options<'_>) -> Result<(), Error> {
+    locks::admit(call, &place.rows, options.lock)?;
+    options.ensure_fit(place.record())
 }
 
-impl<'c> Place<'c> {
-    fn find(call: &mut Call<'c>) -> Result<Place<'c>, Error> {
-        let (bucket_name, bucket) = bucket_of(call)?;
-        Place::in_bucket(call, bucket_name, bucket, name_of(call)?)
-    }
-
-    /// The place of a name in a bucket that exists. Checks no permission.
-    pub(super) fn of(call: &mut Call<'_>, bucket_name: &'c [u8], name: &'c [u8]) -> Result<Place<'c>, Error> {
-        let bucket = Bucket::decode(&call.tx.bucket(bucket_name)?.ok_or(super::NO_BUCKET)?);
-        Place::in_bucket(call, bucket_name, bucket, name)
-    }
-
-    fn in_bucket(
-        call: &mut Call<'_>,
-        bucket_name: &'c [u8],
-        bucket: Bucket,
-        name: &'c [u8],
-    ) -> Result<Place<'c>, Error> {
-        let old = call.tx.blob(List::Blobs(bucket_name), name)?.map(|record| Record::decode(&record));
-        let old = match old {
-            Some(old) => Some((files_of(call, bucket_name, &old)?, old)).map(|(files, old)| (old, files)),
-            None => None,
-        };
-        Ok(Place { bucket_name, bucket, name, old })
-    }
-
-    fn record(&self) -> Option<&Record> {
-        self.old.as_ref().map(|(record, _)| record)
-    }
-
-    /// Refuses a new blob of this size if the bucket's quota has no room for it.
-    fn check_quota(&self, call: &mut Call<'_>, bytes: u64) -> Result<(), Error> {
-        quota::admit(call, self.bucket_name, self.record().map_or(0, |old| old.bytes), bytes)
-    }
-
-    /// Counts the old blob out of its bucket, and removes its body. Returns its files.
-    fn clear(&mut self, call: &mut Call<'_>) -> Vec<BlobFileId> {
-        let Some((old, files)) = &self.old else { return Vec::new() };
-        self.bucket.blob_count -= 1;
-        self.bucket.blob_bytes -= old.bytes;
-        if let Body::Small(number) | Body::Listed(number) = old.body {
-            call.tx.remove_body(self.bucket_name, number);
-        }
-        files.iter().map(|(id, _)| *id).collect()
-    }
-
-    /// Removes the blob, which must exist.
-    pub(super) fn remove(mut self, call: &mut Call<'_>) -> Result<(), Error> {
-        call.tx.remove_blob(List::Blobs(self.bucket_name), self.name)?;
-        let dropped = self.clear(call);
-        call.tx.put_bucket(self.bucket_name, &self.bucket.encode());
-        call.tx.change_blob_files(self.bucket_name, &[], &dropped);
-        Ok(())
-    }
-
-    /// Reserves the jobs for an event about the blob. Call it after all other checks, and before the first change.
-    fn reserve(&self, call: &mut Call<'_>, event: EventType) -> Result<Announcement<'c>, Error> {
-        let mut events = Events::of(call, self.bucket_name)?;
-        let reserved = events.reserve(call, event, self.name)?;
-        Ok(Announcement { events, reserved, name: self.name })
-    }
-}
-
-/// An event whose jobs are reserved.
-struct Announcement<'c> {
+/// A write that has passed all checks, and has the number of its version and of its events' jobs.
+struct Write<'c> {
+    place: Place<'c>,
+    options: Options<'c>,
+    version: Version,
     events: Events<'c>,
     reserved: Reserved,
-    name: &'c [u8],
 }
 
-impl Announcement<'_> {
-    fn add(self, call: &mut Call<'_>, record: Option<&Record>) {
-        self.events.add(call, self.reserved, self.name, record);
+/// The bytes of a new blob.
+struct Content {
+    bytes: u64,
+    /// Its ETag, unless the options have one.
+    sum: Sum,
+    body: Body,
+}
+
+impl<'c> Write<'c> {
+    /// Call it after all other checks, and before the first change.
+    fn new(call: &mut Call<'_>, place: Place<'c>, options: Options<'c>, event: EventType) -> Result<Write<'c>, Error> {
+        let (version, mut events) = (place.next_blob(call, options.lock)?, place.events(call)?);
+        let reserved = events.reserve(call, event, place.name)?;
+        Ok(Write { place, options, version, events, reserved })
+    }
+
+    /// Gives the blob its name. See [`Place::store`] for `kept` and `unused`. Nothing can fail from here on.
+    fn store(
+        self,
+        call: &mut Call<'_>,
+        Content { bytes, sum, body }: Content,
+        kept: &[BlobFileId],
+        unused: &[BlobFileId],
+    ) -> Result<Flow, Error> {
+        let Write { place, options, version, events, reserved } = self;
+        let ((sum, parts), media_type, name) = (options.sum.unwrap_or(sum), options.media_type.to_vec(), place.name);
+        let record =
+            Record { bytes, modified: call.now(), sum, parts, media_type, fields: options.fields, body, version };
+        place.store(call, &record, kept, unused)?;
+        events.add(call, reserved, name, version, Some(&record));
+        if options.with_version {
+            call.reply.array(2);
+        }
+        call.reply.bulk(record.etag().as_bytes());
+        if options.with_version {
+            call.reply.bulk(version.id().to_string().as_bytes());
+        }
+        Ok(Flow::Done)
+    }
+
+    /// As [`Write::store`], for a blob whose files have had no name.
+    fn store_upload(self, call: &mut Call<'_>, upload: Upload) -> Result<Flow, Error> {
+        let sum = (upload.crc64.to_be_bytes().to_vec(), upload.blob_files.len() as u64);
+        let kept: Vec<BlobFileId> = upload.blob_files.iter().map(|(id, _)| *id).collect();
+        let bytes = upload.blob_files.iter().map(|(_, bytes)| bytes).sum();
+        let body = body_of(call, self.place.bucket_name, upload.blob_files)?;
+        self.store(call, Content { bytes, sum, body }, &kept, &[])
     }
 }
 
@@ -111,65 +93,32 @@ fn creation_event(call: &Call<'_>) -> EventType {
     }
 }
 
-/// Gives the blob its name. `kept` are files that had none before, and `unused` those that lose their owner with this.
-/// Nothing can fail from here on.
-fn store<'c>(
-    call: &mut Call<'c>,
-    mut place: Place<'c>,
-    record: &Record,
-    kept: &[BlobFileId],
-    unused: &[BlobFileId],
-    event: Announcement<'c>,
-) -> Result<Flow, Error> {
-    let Place { bucket_name, name, .. } = place;
-    call.tx.put_blob(List::Blobs(bucket_name), name, &record.encode())?;
-    let dropped = [&place.clear(call), unused].concat();
-    place.bucket.blob_count += 1;
-    place.bucket.blob_bytes += record.bytes;
-    call.tx.put_bucket(bucket_name, &place.bucket.encode());
-    call.tx.change_blob_files(bucket_name, kept, &dropped);
-    event.add(call, Some(record));
-    call.reply.bulk(record.etag().as_bytes());
-    Ok(Flow::Done)
-}
-
 /// For the HTTP API, before it receives a large body.
 pub(super) fn check(call: &mut Call<'_>) -> Result<Flow, Error> {
     let place = Place::find(call)?;
     let options = Options::read(call, 4)?;
-    options.ensure_fit(place.record())?;
+    admit(call, &place, &options)?;
     place.check_quota(call, options.offset.unwrap_or(0))?;
     call.reply.ok();
     Ok(Flow::Done)
 }
 
-const TOO_MANY_BODIES: Error = Error::at(engine::Limit::Size, "ERR a transaction cannot store more blobs than that");
-
 pub(super) fn put(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (place, body) = (Place::find(call)?, call.arg(4));
     let options = Options::read(call, 5)?;
-    options.ensure_fit(place.record())?;
+    admit(call, &place, &options)?;
     place.check_quota(call, body.len() as u64)?;
     if INLINE_BYTES_MAX < body.len() {
         return put_staged(call, place, options, body);
     }
-    let event = place.reserve(call, creation_event(call))?;
-    let number = call.tx.put_body(place.bucket_name, body).ok_or(TOO_MANY_BODIES)?;
-    let (sum, parts) = options.sum.unwrap_or_else(|| {
-        let mut sum = Crc64::new();
-        sum.update(body);
-        (sum.value().to_be_bytes().to_vec(), 1)
-    });
-    let record = Record {
-        bytes: body.len() as u64,
-        modified: call.now(),
-        sum,
-        parts,
-        media_type: options.media_type.to_vec(),
-        fields: options.fields,
-        body: Body::Small(number),
-    };
-    store(call, place, &record, &[], &[], event)
+    let write = Write::new(call, place, options, creation_event(call))?;
+    let number = call.tx.put_body(write.place.bucket_name, body).ok_or(TOO_MANY_BODIES)?;
+    let mut crc64 = Crc64::new();
+    if write.options.sum.is_none() {
+        crc64.update(body);
+    }
+    let sum = (crc64.value().to_be_bytes().to_vec(), 1);
+    write.store(call, Content { bytes: body.len() as u64, sum, body: Body::Small(number) }, &[], &[])
 }
 
 /// Names the files to which the executor has written `body`, or stops for them.
@@ -182,8 +131,7 @@ fn put_staged<'c>(call: &mut Call<'c>, place: Place<'c>, options: Options<'c>, b
             Size: "TOOLARGE in a script, BLOB PUT takes at most {INLINE_BYTES_MAX} bytes; queue it in a MULTI with the script"
         ));
     };
-    let event = place.reserve(call, creation_event(call))?;
-    store_upload(call, place, options, upload, event)
+    Write::new(call, place, options, creation_event(call))?.store_upload(call, upload)
 }
 
 /// Where the record of a blob with these files has them.
@@ -199,39 +147,15 @@ fn body_of(call: &mut Call<'_>, bucket: &[u8], files: Files) -> Result<Body, Err
 /// Names files that the node has received, or links to those of another blob.
 fn commit_received<'c>(call: &mut Call<'c>, place: Place<'c>, options: Options<'c>) -> Result<Flow, Error> {
     place.check_quota(call, call.host.upload_bytes(call.arg(4)))?;
-    let event = place.reserve(call, creation_event(call))?;
+    let write = Write::new(call, place, options, creation_event(call))?;
     let upload = uploads::take(call, call.arg(4)).ok_or(uploads::NO_UPLOAD)?;
-    store_upload(call, place, options, upload, event)
-}
-
-/// As [`store`], for a blob whose files have had no name.
-fn store_upload<'c>(
-    call: &mut Call<'c>,
-    place: Place<'c>,
-    options: Options<'c>,
-    upload: Upload,
-    event: Announcement<'c>,
-) -> Result<Flow, Error> {
-    let (sum, parts) = options.sum.unwrap_or((upload.crc64.to_be_bytes().to_vec(), upload.blob_files.len() as u64));
-    let kept: Vec<BlobFileId> = upload.blob_files.iter().map(|(id, _)| *id).collect();
-    let bytes = upload.blob_files.iter().map(|(_, bytes)| bytes).sum();
-    let body = body_of(call, place.bucket_name, upload.blob_files)?;
-    let record = Record {
-        bytes,
-        modified: call.now(),
-        sum,
-        parts,
-        media_type: options.media_type.to_vec(),
-        fields: options.fields,
-        body,
-    };
-    store(call, place, &record, &kept, &[], event)
+    write.store_upload(call, upload)
 }
 
 pub(super) fn commit(call: &mut Call<'_>) -> Result<Flow, Error> {
     let place = Place::find(call)?;
     let (mut options, expected) = Options::read_with_content(call, 5)?;
-    options.ensure_fit(place.record())?;
+    admit(call, &place, &options)?;
     let Some(begun) = Begun::find(call)? else {
         // Clients know only the IDs of BLOB BEGIN. The APIs verify what they receive in one request themselves.
         return if expected.is_any() { commit_received(call, place, options) } else { Err(uploads::NO_UPLOAD) };
@@ -246,49 +170,62 @@ pub(super) fn commit(call: &mut Call<'_>) -> Result<Flow, Error> {
         files.extend(blob_files);
     }
     expected.ensure_matches(bytes, crc64)?;
-    let (sum, parts) = options.sum.unwrap_or((crc64.to_be_bytes().to_vec(), files.len() as u64));
-    let event = place.reserve(call, EventType::CompleteMultipartUpload)?;
-    let body = body_of(call, place.bucket_name, files)?;
+    let sum = (crc64.to_be_bytes().to_vec(), files.len() as u64);
+    let write = Write::new(call, place, options, EventType::CompleteMultipartUpload)?;
+    let body = body_of(call, write.place.bucket_name, files)?;
     begun.remove(call)?;
-    let (media_type, fields) = (options.media_type.to_vec(), options.fields);
-    let record = Record { bytes, modified: call.now(), sum, parts, media_type, fields, body };
     // The journal knows the files already: they were those of the parts.
-    store(call, place, &record, &[], &unused, event)
+    write.store(call, Content { bytes, sum, body }, &[], &unused)
 }
 
+/// As in S3, a caller that asks for the delete marker gets one even if there is no blob.
 pub(super) fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let place = Place::find(call)?;
-    Options::read(call, 4)?.ensure_fit(place.record())?;
-    let count = u64::from(place.old.is_some());
-    if count > 0 {
-        let event = place.reserve(call, EventType::Delete)?;
-        place.remove(call)?;
-        event.add(call, None);
+    let (place, options) = (Place::find(call)?, Options::read(call, 4)?);
+    options.ensure_fit(place.record())?;
+    let exists = place.record().is_some();
+    let marker = if exists || options.with_version { place.next_marker(call)? } else { None };
+    if exists || marker.is_some() {
+        let (name, mut events) = (place.name, place.events(call)?);
+        let event = if marker.is_some() { EventType::DeleteMarkerCreated } else { EventType::Delete };
+        let reserved = events.reserve(call, event, name)?;
+        place.remove(call, marker)?;
+        events.add(call, reserved, name, marker.unwrap_or_default(), None);
     }
-    call.reply.integer(count as i64);
+    if options.with_version {
+        call.reply.array(2);
+    }
+    call.reply.integer(i64::from(exists));
+    match marker {
+        _ if !options.with_version => {}
+        Some(marker) => call.reply.bulk(marker.id().to_string().as_bytes()),
+        None => call.reply.null(),
+    }
     Ok(Flow::Done)
 }
 
-/// Sets a field of a blob, or removes it. Neither its time nor its ETag changes.
+/// Sets a field of a blob, or removes it. Neither its time nor its ETag changes, and it gets no new version.
 pub(super) fn field(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let mut place = Place::find(call)?;
-    let (mut record, _) = place.old.take().ok_or(super::NO_BLOB)?;
-    let name = call.arg(4).to_ascii_lowercase();
-    let event = match &name[..] {
+    let ((bucket, mut record), name) = (blob_of(call, 6)?, call.arg(3));
+    let (field, value) = (call.arg(4).to_ascii_lowercase(), call.arg(5));
+    let event = match &field[..] {
         b":acl" => Some(EventType::AclPut),
-        b":tags" if call.arg(5).is_empty() => Some(EventType::TagsDeleted),
+        b":tags" if value.is_empty() => Some(EventType::TagsDeleted),
         b":tags" => Some(EventType::TagsPut),
-        _ => None,
+        // The S3 API removes them to make room for tags.
+        b":part-checksums" if value.is_empty() => None,
+        _ if 6 < call.arg_count() => return Err(Error::text("ERR with VERSION, only :tags and :acl can change")),
+        _ => locks::ensure_unlocked(record.version.lock, call.now(), false).map(|()| None)?,
     };
-    record.fields.retain(|(found, _)| *found != name);
-    if !call.arg(5).is_empty() {
-        record.fields.push((name, call.arg(5).to_vec()));
+    record.fields.retain(|(found, _)| *found != field);
+    if !value.is_empty() {
+        record.fields.push((field, value.to_vec()));
     }
     ensure_short(&record.media_type, &record.fields)?;
-    let event = event.map(|event| place.reserve(call, event)).transpose()?;
-    call.tx.put_blob(List::Blobs(place.bucket_name), place.name, &record.encode())?;
-    if let Some(event) = event {
-        event.add(call, Some(&record));
+    let mut events = Events::of(call, bucket)?;
+    let reserved = event.map(|event| events.reserve(call, event, name)).transpose()?;
+    history::put(&mut call.tx, bucket, name, &record)?;
+    if let Some(reserved) = reserved {
+        events.add(call, reserved, name, record.version, Some(&record));
     }
     call.reply.ok();
     Ok(Flow::Done)

@@ -54,8 +54,8 @@ impl Categories {
     pub fn of(spec: &Spec) -> Categories {
         let all = Categories::denying(spec);
         // Some administrative commands read or write the journal. Permission to use data must not include them.
-        if spec.flags.has(Flags::ADMIN) && spec.group == Group::Server {
-            return Categories((all.0 & !(bit("read") | bit("write") | bit("fast"))) | bit("slow"));
+        if spec.flags.has(Flags::ADMIN) && matches!(spec.group, Group::Server | Group::Blob) {
+            return Categories((all.0 & !(bit("read") | bit("write") | bit("fast") | bit("blob"))) | bit("slow"));
         }
         all
     }

@@ -110,7 +110,7 @@ fn name_of<'a>(spec: &Spec, args: &Args<'a>, at: usize) -> Cow<'a, [u8]> {
     }
     let blob = args.nth(at + 1).unwrap_or_default();
     let (blob, end) = match spec.name {
-        "list" | "uploads" => (blob, ANY_BLOB_NAME),
+        "list" | "uploads" | "versions" => (blob, ANY_BLOB_NAME),
         // These concern the whole bucket, and their next argument is not a name.
         "delconfig" | "expire" | "files" | "getconfig" | "set" | "setconfig" => (&b""[..], ANY_BLOB_NAME),
         "create" => (&b""[..], &b""[..]),

@@ -24,7 +24,7 @@ pub const LISTENERS_MAX: usize = 256;
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// The events that occur, by MinIO's names. They differ from those of S3 for tags and for lifecycle rules.
-const NAMES: [&str; 11] = [
+const NAMES: [&str; 12] = [
     "s3:ObjectCreated:Put",
     "s3:ObjectCreated:Post",
     "s3:ObjectCreated:Copy",
@@ -36,6 +36,7 @@ const NAMES: [&str; 11] = [
     "s3:ObjectAccessed:Head",
     "s3:BucketCreated:*",
     "s3:BucketRemoved:*",
+    "s3:ObjectRemoved:DeleteMarkerCreated",
 ];
 /// The groups that MinIO knows. A listener may also name events of these that never occur here.
 const GROUPS: [&str; 9] = [
@@ -67,6 +68,7 @@ impl StreamEvent {
     pub const HEAD: StreamEvent = StreamEvent(8);
     pub const BUCKET_CREATED: StreamEvent = StreamEvent(9);
     pub const BUCKET_REMOVED: StreamEvent = StreamEvent(10);
+    pub const DELETE_MARKER_CREATED: StreamEvent = StreamEvent(11);
 
     pub fn name(self) -> &'static str {
         NAMES[self.0]

@@ -288,22 +288,17 @@ impl Tx<'_> {
         }
     }
 
-    /// The number for the next small body. Numbers are never reused within a bucket.
-    fn next_body(&mut self, part: usize) -> u64 {
-        let version = self.parts[part].guard.version().next();
+    /// The number for the next small body or version. Numbers grow within a bucket. `None` if this transaction has taken too many.
+    pub fn next_blob_number(&mut self, bucket: &[u8]) -> Option<u64> {
+        let version = self.parts[self.part_of(bucket)].guard.version().next();
         let count = &mut self.rare().body_count;
-        *count += 1;
-        assert!(*count < 1 << 16, "a batch has fewer bodies than that");
-        version.0 << 16 | *count
+        *count = Some(*count + 1).filter(|count| *count < 1 << 16)?;
+        Some(version.0 << 16 | *count)
     }
 
     /// Stores the body of a small blob, and returns its number. `None` if this transaction has stored too many.
     pub fn put_body(&mut self, bucket: &[u8], body: &[u8]) -> Option<u64> {
-        if self.rare.as_ref().is_some_and(|rare| rare.body_count + 1 == 1 << 16) {
-            return None;
-        }
-        let part = self.part_of(bucket);
-        let number = self.next_body(part);
+        let (part, number) = (self.part_of(bucket), self.next_blob_number(bucket)?);
         self.change_unannotated(part, |out| effect::put_string(out, BODIES_DB, &body_key(bucket, number), None, body));
         Some(number)
     }

@@ -1,12 +1,14 @@
 //! After a crash at any moment, each blob has all its bytes, and no file is left over.
 
 use crate::rig::Rig;
-use base::BlobFileId;
+use base::{BlobFileId, DbId, TimeMs};
 use blobs::{HeldBlobFile, places};
-use engine::blob_record::files_of;
+use engine::blob_record::{Body, Record, files_of, put_files};
 use engine::host::Upload;
 use env::{Disk, ReadMode};
 use journal::SyncMode;
+use keyspace::names::{List, version_entry};
+use keyspace::{Begin, Tx};
 use node::manifest::MANIFEST_PATH;
 use node::{blob_files, inspect};
 use sim::{Cut, Loss, SimDisk};
@@ -178,6 +180,30 @@ fn a_check_names_blobs_without_bytes_and_files_without_blobs() {
         ];
         assert_eq!(problems(&disk), wanted);
     }
+}
+
+fn change<T>(rig: &Rig, edit: impl FnOnce(&mut Tx<'_>) -> T) -> T {
+    let (node, moment, mut spare) = (&rig.node, rig.node.moment(), Vec::new());
+    let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: false };
+    let mut tx = Tx::begin(&node.keyspace, &node.journal, &[node.keyspace.partition_of(b"photos")], begin, &mut spare);
+    let result = edit(&mut tx);
+    tx.commit(&mut Vec::new());
+    result
+}
+
+/// A checkpoint lacks a version that has moved to a run which it had already written. It still has the version's list of files.
+#[test]
+fn the_files_of_a_version_are_needed_although_only_the_tail_has_its_record() {
+    let (mut rig, mut list) = (Rig::new(SyncMode::EverySec), Vec::new());
+    assert_eq!(ask(&mut rig, "blob create photos"), "+OK\r\n");
+    put_files(&mut list, &[(id_of(1), 16), (id_of(2), 16)]);
+    let number = change(&rig, |tx| tx.put_body(b"photos", &list)).expect("it is the first");
+    rig.node.checkpoint_all(false).expect("the disk has room");
+    let record = Record { body: Body::Listed(number), ..Record::empty(TimeMs(1)) }.encode();
+    change(&rig, |tx| tx.put_blob(List::Versions(b"photos"), &version_entry(b"a", 1), &record)).expect("it is new");
+    rig.node.journal.sync().expect("the disk syncs");
+    let disk: Arc<dyn Disk> = Arc::new(rig.disk.crash(Cut { ops: rig.disk.trace_count(), bytes: 0 }, Loss::Nothing));
+    assert_eq!(blob_files::needed(&disk, files_of).expect("it is readable"), [id_of(1), id_of(2)]);
 }
 
 #[test]

@@ -68,7 +68,7 @@ codes! {
     CertificateUntrusted, "certificate-untrusted", Critical,
         "Install a certificate from the right CA, with its intermediates, or add its CA to `tls-ca-cert-file` everywhere.";
     BlobsDamaged, "blobs-damaged", Critical,
-        "Upload the blobs again from a backup, or delete them. Check the disk: `larder check` reads all files.";
+        "Upload the blobs again from a backup, or delete them. With versioning, also destroy the damaged versions. Check the disk: `larder check` reads all files.";
     DataDamaged, "data-damaged", Critical,
         "Check the disk. The log names the keys. In a cluster, start all members; otherwise restore a backup, delete the keys, or run `larder repair`.";
     ThreadStalled, "thread-stalled", Critical,

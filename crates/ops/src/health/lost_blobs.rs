@@ -12,6 +12,7 @@ use super::{INTERVAL, Monitor, PAUSE_FACTOR, PAUSE_MAX};
 use base::{BlobFileId, DbId};
 use blobs::{ReadError, Store};
 use cluster::blobs::Placer;
+use commands::blobs::files::{AFTER_UPLOADS, listing_after};
 use engine::health::BlobName;
 use env::ReadMode;
 use service::Server;
@@ -32,30 +33,38 @@ const FILES_MAX: usize = 1000;
 /// The blobs that cannot be read.
 #[derive(Default)]
 pub(super) struct LostBlobs {
-    damaged: BTreeSet<BlobName>,
+    damaged: BTreeSet<NamedVersion>,
     unavailable: BTreeSet<BlobName>,
 }
 
 impl LostBlobs {
     /// Reports the damaged blobs, and adds the names to the problem about unavailable files.
     pub(super) fn check(&self, report: &mut Report) {
-        let first = |names: &BTreeSet<BlobName>| names.iter().take(LISTED_MAX).cloned().collect();
         if let Some(problem) = report.problems.iter_mut().find(|problem| problem.code == Code::BlobsUnavailable) {
-            problem.blobs = first(&self.unavailable);
+            problem.blobs = self.unavailable.iter().take(LISTED_MAX).cloned().collect();
         }
         if !self.damaged.is_empty() {
-            let summary = format!("The data of {} is damaged or missing.", counted(self.damaged.len() as u64, "blob"));
-            report.add(Code::BlobsDamaged, None, summary).blobs = first(&self.damaged);
+            let mut summary =
+                format!("The data of {} is damaged or missing.", counted(self.damaged.len() as u64, "blob"));
+            let listed = self.damaged.iter().take(LISTED_MAX);
+            if listed.clone().any(|(_, id)| id != b"null") {
+                let ids: Vec<_> = listed.clone().map(|(_, id)| String::from_utf8_lossy(id)).collect();
+                summary = format!("{summary} Versions: {}.", ids.join(", "));
+            }
+            report.add(Code::BlobsDamaged, None, summary).blobs = listed.map(|(name, _)| name.clone()).collect();
         }
     }
 }
+
+/// A blob, and the ID of a version of it.
+type NamedVersion = (BlobName, Vec<u8>);
 
 #[derive(Default)]
 struct Tracker {
     /// Local files that cannot be read, each with the block at which that fails.
     damaged: BTreeMap<BlobFileId, u64>,
     /// The files that were searched for, each with its blob if it has one.
-    names: BTreeMap<BlobFileId, Option<BlobName>>,
+    names: BTreeMap<BlobFileId, Option<NamedVersion>>,
     /// The store's count when the quarantined files were last listed.
     quarantined_count: Option<u64>,
 }
@@ -84,8 +93,8 @@ impl Tracker {
         self.names.retain(|id, _| wanted.remove(id));
         let mut executor = Executor::maintenance(server, DbId(0));
         for (id, blob) in &self.names {
-            if let Some((bucket, name)) = blob
-                && !files_of(&mut executor, bucket, name).await?.contains(id)
+            if let Some(version) = blob
+                && !files_of(&mut executor, version).await?.contains(id)
             {
                 // The blob was deleted, replaced or renamed.
                 wanted.insert(*id);
@@ -99,7 +108,7 @@ impl Tracker {
         self.damaged.retain(|id, _| name_of(id).is_some());
         Ok(LostBlobs {
             damaged: self.damaged.keys().filter_map(name_of).collect(),
-            unavailable: unavailable.iter().filter_map(name_of).collect(),
+            unavailable: unavailable.iter().filter_map(name_of).map(|(name, _)| name).collect(),
         })
     }
 
@@ -133,11 +142,13 @@ fn is_damaged(store: &Store, id: BlobFileId, first: u64) -> bool {
     read.is_err_and(|error| !matches!(error, ReadError::Io(error) if env::is_out_of_descriptors(&error)))
 }
 
-/// The files of a blob, or none if it does not exist.
-async fn files_of(executor: &mut Executor, bucket: &[u8], name: &[u8]) -> Result<Vec<BlobFileId>, CallError> {
+/// The files of a version, or none if it does not exist.
+async fn files_of(executor: &mut Executor, ((bucket, name), id): &NamedVersion) -> Result<Vec<BlobFileId>, CallError> {
     tokio::task::yield_now().await;
-    match executor.query(&[b"BLOB", b"OPEN", bucket, name]).await {
-        Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::NoBlob | ErrorCode::NoBucket) => {
+    match executor.query(&[b"BLOB", b"OPEN", bucket, name, b"VERSION", id]).await {
+        Err(CallError::Reply(error))
+            if matches!(error.code(), ErrorCode::Marker | ErrorCode::NoBucket | ErrorCode::NoVersion) =>
+        {
             Ok(Vec::new())
         }
         reply => Ok(BlobInfo::of(&reply?).blob_files.into_iter().map(|(id, _)| id).collect()),
@@ -148,11 +159,10 @@ async fn files_of(executor: &mut Executor, bucket: &[u8], name: &[u8]) -> Result
 async fn search(
     executor: &mut Executor,
     wanted: &BTreeSet<BlobFileId>,
-) -> Result<BTreeMap<BlobFileId, BlobName>, CallError> {
+) -> Result<BTreeMap<BlobFileId, NamedVersion>, CallError> {
     let mut found = BTreeMap::new();
     for bucket in executor.query(&[b"BLOB", b"BUCKETS"]).await?.elements() {
-        // The cursor is an `o` and the last name. So this one skips the unfinished uploads.
-        let (bucket, mut next) = (bucket.to_bytes(), Some(b"o".to_vec()));
+        let (bucket, mut next) = (bucket.to_bytes(), Some(AFTER_UPLOADS.to_vec()));
         while let Some(cursor) = next.take().filter(|_| found.len() < wanted.len()) {
             tokio::task::yield_now().await;
             let page = executor.query(&[b"BLOB", b"FILES", &bucket, &cursor]).await?;
@@ -160,16 +170,13 @@ async fn search(
             next = after.as_bytes().map(<[u8]>::to_vec);
             let mut hits: BTreeSet<_> = ids.to_bytes().as_chunks::<16>().0.iter().copied().map(BlobFileId).collect();
             hits.retain(|id| wanted.contains(id));
-            if hits.is_empty() {
-                continue;
-            }
-            let listed = executor.query(&[b"BLOB", b"LIST", &bucket, b"", b"AFTER", &cursor[1..]]).await?;
-            for blob in listed.elements().first().map_or(&[][..], Value::elements) {
-                let Some(name) = blob.elements().first().map(Value::to_bytes).filter(|_| !hits.is_empty()) else {
-                    break;
-                };
-                let files = files_of(executor, &bucket, &name).await?.into_iter().filter(|id| hits.remove(id));
-                found.extend(files.map(|id| (id, (bucket.clone(), name.clone()))));
+            let Some((name, id)) = listing_after(&cursor).filter(|_| !hits.is_empty()) else { continue };
+            let list: [&[u8]; 8] = [b"BLOB", b"VERSIONS", &bucket, b"", b"AFTER", &name, b"VERSION", id.as_bytes()];
+            for entry in executor.query(&list).await?.elements().first().map_or(&[][..], Value::elements) {
+                let ([name, _, _, _, id, ..], false) = (entry.elements(), hits.is_empty()) else { break };
+                let version = ((bucket.clone(), name.to_bytes()), id.to_bytes());
+                let files = files_of(executor, &version).await?.into_iter().filter(|id| hits.remove(id));
+                found.extend(files.map(|id| (id, version.clone())));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! A blob as BLOB OPEN returns it: its metadata and its files.
 
-use base::BlobFileId;
+use base::{BlobFileId, Reader};
+use engine::blob_version::Version;
 use wire::value::Value;
 
 /// The metadata and the file list of a blob, decoded from the reply of BLOB OPEN.
@@ -19,6 +20,8 @@ pub struct BlobInfo {
     pub body: Option<Vec<u8>>,
     /// The files of a larger one, and their lengths.
     pub blob_files: Vec<(BlobFileId, u64)>,
+    /// Its version and its lock.
+    pub version: Version,
 }
 
 /// Names and values in an array of both.
@@ -36,6 +39,7 @@ impl BlobInfo {
         let blob_files = parts[6].elements().chunks(2);
         let blob_files =
             blob_files.filter_map(|pair| Some((BlobFileId::parse(pair[0].as_bytes()?)?, pair[1].integer() as u64)));
+        let version = parts.get(7).and_then(Value::as_bytes).unwrap_or_default();
         BlobInfo {
             bytes: parts[0].integer() as u64,
             etag: format!("\"{}\"", String::from_utf8_lossy(&parts[1].to_bytes())),
@@ -44,6 +48,7 @@ impl BlobInfo {
             fields: pairs(&parts[4]),
             body: parts[5].as_bytes().map(<[u8]>::to_vec),
             blob_files: blob_files.collect(),
+            version: Version::read(&mut Reader::new(version)).unwrap_or_default(),
         }
     }
 

@@ -28,6 +28,7 @@ macro_rules! codes {
 
 codes! {
     BucketExists = "BUCKETEXISTS",
+    BucketState = "BUCKETSTATE",
     Busy = "BUSY",
     BusyGroup = "BUSYGROUP",
     BusyKey = "BUSYKEY",
@@ -38,6 +39,8 @@ codes! {
     ExecAbort = "EXECABORT",
     InProgress = "INPROG",
     Loading = "LOADING",
+    Locked = "LOCKED",
+    Marker = "MARKER",
     MasterDown = "MASTERDOWN",
     MaxLen = "MAXLEN",
     Misconf = "MISCONF",
@@ -47,6 +50,7 @@ codes! {
     NoFile = "NOFILE",
     NoGroup = "NOGROUP",
     NoJob = "NOJOB",
+    NoLock = "NOLOCK",
     NoPart = "NOPART",
     NoPerm = "NOPERM",
     NoRepl = "NOREPL",
@@ -55,6 +59,7 @@ codes! {
     NotBusy = "NOTBUSY",
     NotEmpty = "NOTEMPTY",
     NoUpload = "NOUPLOAD",
+    NoVersion = "NOVERSION",
     Offset = "OFFSET",
     Oom = "OOM",
     Paused = "PAUSED",

@@ -8,7 +8,8 @@ import { run } from "./server.js";
 /**
  * @import { Name } from "./blob_names.js"
  * @import { Entry } from "./blob_selection.js"
- * @typedef {[[Name, number, string, number][], Name[], Name | null]} Page Files, folders, and the cursor.
+ * @typedef {[[Name, number, string, number, string?, number?, number?][], Name[], Name | null]} Page Files or versions, folders,
+ *   and the cursor.
  */
 
 /**
@@ -26,8 +27,9 @@ function byBytes(one, other) {
  * @param {Name} bucket
  * @param {Name} prefix
  * @param {string} text If not empty, finds the files in all subfolders whose names contain it, in any case.
+ * @param {boolean} hasDeleted Whether it includes the names whose latest version is a delete marker.
  */
-export function listing(bucket, prefix, text) {
+export function listing(bucket, prefix, text, hasDeleted) {
   /** @type {Name | null} */
   let after = null;
   let examined = 0;
@@ -35,11 +37,12 @@ export function listing(bucket, prefix, text) {
   return {
     async read() {
       /** @type {Page} */
-      const [files, folders, next] = await run("BLOB", "LIST", bucket, prefix, ...(text ? [] : ["DELIMITER", "/", "COUNT", PAGE + 1]), ...(after ? ["AFTER", after] : []));
+      const [versions, folders, next] = await run("BLOB", hasDeleted ? "VERSIONS" : "LIST", bucket, prefix, ...(text ? [] : ["DELIMITER", "/", "COUNT", PAGE + 1]), ...(after ? ["AFTER", after] : []));
+      const files = versions.filter(([, , , , , isLatest]) => isLatest !== 0);
       [after, examined] = [next, examined + files.length];
       const found = files.filter(([name]) => !text || show(withoutPrefix(name, prefix)).toLowerCase().includes(wanted));
       /** @type {Entry[]} */
-      const items = [...folders.map((name) => ({ name, isFolder: true })), ...found.map(([name, size, , time]) => ({ name, isFolder: false, size, time }))];
+      const items = [...folders.map((name) => ({ name, isFolder: true })), ...found.map(([name, size, , time, , , isMarker]) => ({ name, isFolder: false, size, time, isDeleted: isMarker === 1 }))];
       // A folder that fits on one page has its subfolders first.
       return { items: next === null && examined === files.length && items.length <= PAGE ? items : items.sort(byBytes), isLast: next === null };
     },

@@ -30,6 +30,9 @@ export const hasUrl = (name) => name !== "." && name !== "..";
 
 /**
  * All databases have the same blobs, but a user may be limited to the selected one.
- * @type {(bucket: Name, name: Name) => string}
+ * @type {(bucket: Name, name: Name, version?: string) => string}
  */
-export const urlOf = (bucket, name) => `/v1/blobs/${pathOf(bucket)}/${pathOf(name)}${selected.db === 0 ? "" : `?db=${selected.db}`}`;
+export function urlOf(bucket, name, version) {
+  const query = [selected.db !== 0 && `db=${selected.db}`, version && `version-id=${version}`].filter(Boolean).join("&");
+  return `/v1/blobs/${pathOf(bucket)}/${pathOf(name)}${query && `?${query}`}`;
+}

@@ -9,7 +9,7 @@ import { all, run, ServerError } from "./server.js";
 
 /**
  * @import { Name } from "./blob_names.js"
- * @typedef {{name: Name, isFolder: boolean, size?: number, time?: number}} Entry
+ * @typedef {{name: Name, isFolder: boolean, size?: number, time?: number, isDeleted?: boolean}} Entry
  */
 
 /** Browsers drop downloads that begin in quicker succession. */
@@ -89,7 +89,7 @@ export function selection(bucket, mayDelete, signal, onDelete) {
     const folders = entries.filter((entry) => entry.isFolder).length;
     const what = [entries.length > folders && some(entries.length - folders, "file"), folders > 0 && some(folders, "folder")].filter(Boolean).join(" and ");
     const names = entries.slice(0, 5).map(({ name }) => show(name)).join(", ") + (entries.length > 5 ? " …" : ".");
-    if (!await confirmAction(`Delete ${what}?`, "Delete", `${names} ${folders > 0 ? "A folder is deleted with all files in it. " : ""}This cannot be undone.`)) return;
+    if (!await confirmAction(`Delete ${what}?`, "Delete", `${names} ${folders > 0 ? "A folder is deleted with all files in it. " : ""}Without versioning, this cannot be undone.`)) return;
     let deleted = 0;
     actions.hidden = true;
     const isDone = await attempt(() => deleteAll(bucket, entries, (number) => {

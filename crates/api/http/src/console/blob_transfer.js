@@ -49,7 +49,7 @@ function put(url, file, mayReplace, onProgress, signal) {
 async function askAbout(existing, total) {
   const names = existing.slice(0, NAMES_SHOWN).map((file) => file.name).join(", ") + (existing.length > NAMES_SHOWN ? " …" : "");
   const title = `Replace ${existing.length === 1 ? names : some(existing.length, "file")}?`;
-  const text = `${existing.length === 1 ? "A file with this name exists" : `These files exist: ${names}`}. Replacing cannot be undone.`;
+  const text = `${existing.length === 1 ? "A file with this name exists" : `These files exist: ${names}`}. Without versioning, replacing cannot be undone.`;
   if (existing.length === total) return await confirmAction(title, "Replace", text) ? "replace" : undefined;
   const options = [["skip", "Keep them, and upload the others"], ["replace", "Replace them"]];
   return (await showDialog({ title, text, action: "Upload", fields: [{ name: "existing", label: "Existing files", options }] }))?.existing;
@@ -112,9 +112,10 @@ export async function upload(bucket, prefix, files) {
  * Lets the browser save a blob. A link cannot send the login, so with a login the blob is fetched first.
  * @param {Name} bucket
  * @param {Name} name
+ * @param {string} [version]
  */
-export async function save(bucket, name) {
-  const path = urlOf(bucket, name);
+export async function save(bucket, name, version) {
+  const path = urlOf(bucket, name, version);
   let href = located(path);
   if (isLoggedIn()) {
     // Without its stored type, the file cannot be opened as a document on the console's origin.

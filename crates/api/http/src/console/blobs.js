@@ -1,11 +1,12 @@
 // The Blobs page: buckets, the files in them, and a preview.
 //
 //   #/blobs/BUCKET/PREFIX        a folder      blob_listing.js, blob_selection.js, blob_transfer.js
-//   #/blobs/BUCKET/PREFIX/NAME   one file      blob_metadata.js, blob_share.js
+//   #/blobs/BUCKET/PREFIX/NAME   one file      blob_metadata.js, blob_share.js, blob_history.js
 //   #/blobs//keys                access keys   blob_access_keys.js
 //   #/blobs//settings/BUCKET     settings      bucket_settings.js
 
 import { accessKeys, blobsHeader } from "./blob_access_keys.js";
+import { history } from "./blob_history.js";
 import { listing } from "./blob_listing.js";
 import { metadata } from "./blob_metadata.js";
 import { foldersOf, hasUrl, joinName, urlOf, withoutPrefix } from "./blob_names.js";
@@ -56,6 +57,10 @@ async function files(element, bucket, prefix, name, signal) {
   const back = `${here}/${pathOf(prefix)}`;
   const sample = joinName(prefix, "a");
   const [mayPut, mayDelete, mayDrop, mayReadConfig] = await may([["BLOB", "PUT", bucket, sample, ""], ["BLOB", "DEL", bucket, sample], ["BLOB", "DROP", bucket], ["BLOB", "GETCONFIG", bucket, "POLICY"]]);
+  const [stat, listed] = await all([["BLOB", "STAT", bucket], ["BLOB", "VERSIONS", bucket, prefix, "COUNT", 1]]);
+  // A user who can read only a part of the bucket may not be able to ask whether it has versioning.
+  const hasHistory = !(listed instanceof ServerError) && (stat instanceof ServerError || "versions" in stat);
+  const deleted = h("input", { type: "checkbox", onchange: drawList });
   const found = h("div", { class: "content" });
   const detail = h("section", { class: "detail" });
   const input = h("input", { type: "file", multiple: true, hidden: true, onchange: () => {
@@ -76,7 +81,8 @@ async function files(element, bucket, prefix, name, signal) {
       mayDrop && button("Delete bucket", dropBucket, "careful")),
     h("div", { class: "panes" },
       h("section", { class: "list drop" }, h("nav", { class: "trail", "aria-label": "Folder" }, h("a", { href: "#/blobs" }, "All buckets"), h("a", { class: "data", href: here }, show(bucket)),
-        folders.map((folder, index) => h("a", { class: "data", href: `${here}/${pathOf(folder)}` }, show(withoutPrefix(folder, folders[index - 1] ?? ""))))), find, uploads, found),
+        folders.map((folder, index) => h("a", { class: "data", href: `${here}/${pathOf(folder)}` }, show(withoutPrefix(folder, folders[index - 1] ?? ""))))), find,
+        hasHistory && h("label", {}, deleted, " Show deleted files"), uploads, found),
       detail));
 
   async function dropBucket() {
@@ -93,12 +99,12 @@ async function files(element, bucket, prefix, name, signal) {
     const row = (entry) => h("tr", { class: entry.isFolder && "group" }, h("td", { class: "check" }, chosen.box(entry)),
       // S3 clients store an empty file with the name of its folder.
       h("th", { scope: "row" }, h("a", { class: "data", href: entry.isFolder ? `${here}/${pathOf(entry.name)}` : addressOf(entry.name), "aria-current": !entry.isFolder && Boolean(opened) && pathOf(entry.name) === pathOf(opened) }, show(withoutPrefix(entry.name, prefix)) || show(entry.name))),
-      h("td", { class: "number" }, !entry.isFolder && size(entry.size)), h("td", { class: "number" }, !entry.isFolder && moment(entry.time)));
+      h("td", { class: "number" }, !entry.isFolder && (entry.isDeleted ? "deleted" : size(entry.size))), h("td", { class: "number" }, !entry.isFolder && moment(entry.time)));
     const table = tableOf("Files", ["Name", "Size#", "Modified#"], body);
     table.className = "keys-found";
     table.rows[0].prepend(h("th", { class: "check" }, chosen.every));
     const list = pagedList(table, body, {
-      ...listing(bucket, prefix, find.value),
+      ...listing(bucket, prefix, find.value, deleted.checked),
       rows: (entries) => entries.map(row),
       none: find.value ? empty("No matching files.") : empty(prefix ? "This folder is empty." : "This bucket is empty.", mayPut && h("p", {}, "Drop files here to upload them.")),
     }, AbortSignal.any([signal, search.signal]));
@@ -130,8 +136,9 @@ async function files(element, bucket, prefix, name, signal) {
       return;
     }
     const parts = await describe({ bucket, file, back, signal, onDelete: drawList });
+    const versions = hasHistory && await history(bucket, file, signal, refresh);
     // The user may have chosen another file meanwhile.
-    if (opened === file) fill(detail, h("a", { class: "back", href: back }, "Back to the list"), h("h2", { class: "data name" }, show(file)), parts);
+    if (opened === file) fill(detail, h("a", { class: "back", href: back }, "Back to the list"), h("h2", { class: "data name" }, show(file)), parts, versions);
   }
 
   await refresh();
@@ -166,7 +173,7 @@ async function describe({ bucket, file, back, signal, onDelete }) {
     const [head, [mayDelete, mayEdit]] = await Promise.all([run("BLOB", "HEAD", bucket, file), may([["BLOB", "DEL", bucket, file], ["BLOB", "FIELD", bucket, file, "a", "a"]])]);
     const [content, link] = [h("div", { class: "content" }), h("div", { class: "content link" })];
     const remove = async () => {
-      if (await confirmAction(`Delete ${show(file)}?`, "Delete") && await attempt(() => run("BLOB", "DEL", bucket, file))) {
+      if (await confirmAction(`Delete ${show(file)}?`, "Delete", "Without versioning, this cannot be undone.") && await attempt(() => run("BLOB", "DEL", bucket, file))) {
         location.hash = back;
         onDelete();
       }
@@ -174,7 +181,8 @@ async function describe({ bucket, file, back, signal, onDelete }) {
     if (hasUrl(file)) attempt(() => preview(content, urlOf(bucket, file), file, head, signal));
     else fill(content, h("p", { class: "soft" }, "A browser cannot request a file with this name."));
     return [
-      h("p", { class: "facts" }, h("span", {}, size(head.size)), h("span", {}, show(head.type) || "no type"), h("span", {}, `modified ${moment(head.time)}`)),
+      h("p", { class: "facts" }, h("span", {}, size(head.size)), h("span", {}, show(head.type) || "no type"), h("span", {}, `modified ${moment(head.time)}`),
+        head.retention && h("span", {}, `retained until ${moment(head["retain-until"])}`), head.hold === "ON" && h("span", {}, "legal hold")),
       h("div", { class: "buttons actions" }, hasUrl(file) && [button("Save", () => attempt(() => save(bucket, file))), button("Share", () => attempt(() => share(link, bucket, file)))],
         mayDelete && button("Delete", remove, "careful")),
       link, await metadata(bucket, file, mayEdit), content,

@@ -104,6 +104,17 @@ pub fn begin(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, subcommand: &[
     blob_ref.put(ctx)
 }
 
+/// The version that the request names. An invalid escape gives an ID that no version has.
+fn version_of(blob_ref: BlobRef<'_>, ctx: &RequestContext<'_>) -> Option<Vec<u8>> {
+    blob_ref.is_native.then(|| parameter(ctx, "version-id").unwrap_or(Some(Vec::new())))?
+}
+
+fn put_version(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) {
+    if let Some(id) = version_of(blob_ref, ctx) {
+        ctx.arguments.add(b"VERSION").add(&id);
+    }
+}
+
 /// An ETag without its quotes; `*` stays what it is.
 fn tag(value: &[u8]) -> &[u8] {
     let value = value.trim_ascii();
@@ -390,6 +401,7 @@ async fn put_copy(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, source: &
 async fn copy(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, source: BlobRef<'_>) -> Result<(), Failed> {
     for _ in 0..TRIES_MAX {
         begin(source, ctx, b"OPEN");
+        put_version(blob_ref, ctx);
         let Some(blob) = opened(ctx).await? else { return Err(Failed::Responded) };
         if let Some(body) = &blob.body {
             begin(blob_ref, ctx, b"PUT");
@@ -640,15 +652,19 @@ async fn remove(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(
     {
         return delete_upload(blob_ref, ctx, &upload).await;
     }
-    if !begin(blob_ref, ctx, b"DEL") {
+    let version = version_of(blob_ref, ctx);
+    if !begin(blob_ref, ctx, if version.is_some() { b"DELVERSION" } else { b"DEL" }) {
         return Ok(());
+    }
+    if let Some(id) = &version {
+        ctx.arguments.add(id);
     }
     put_conditions(blob_ref, ctx);
     let reply = ctx.execute().await?;
-    if ctx.executor.replies()[reply.clone()] == *b":1\r\n" {
-        ctx.response.status(204);
+    if matches!(Value::of_reply(&ctx.executor.replies()[reply]), Value::Integer(0) | Value::Null) {
+        refuse(ctx.response, 404, if version.is_some() { "there is no such version" } else { "there is no such blob" });
     } else {
-        refuse(ctx.response, 404, "there is no such blob");
+        ctx.response.status(204);
     }
     Ok(())
 }
@@ -673,6 +689,9 @@ fn put_headers(ctx: &mut RequestContext<'_>, blob: &BlobInfo) {
     put_date(blob.modified_ms.div_euclid(1_000), &mut modified);
     ctx.response.header("etag", &blob.etag).header("last-modified", modified).lines("accept-ranges: bytes\r\n");
     media_type::put_of_blob(ctx.response, &blob.media_type);
+    if blob.version.has_id {
+        ctx.response.header("larder-version-id", blob.version.id().to_string());
+    }
     // Commands can store any bytes as a name. One that is not a token (RFC 9110 §5.6.2) would corrupt the response.
     let is_token =
         |name: &[u8]| name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte));
@@ -758,7 +777,11 @@ pub fn describe(ctx: &mut RequestContext<'_>, blob: &BlobInfo) -> Option<Range<u
 }
 
 async fn open(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<Option<BlobInfo>, CallError> {
-    if begin(blob_ref, ctx, b"OPEN") { opened(ctx).await } else { Ok(None) }
+    if !begin(blob_ref, ctx, b"OPEN") {
+        return Ok(None);
+    }
+    put_version(blob_ref, ctx);
+    opened(ctx).await
 }
 
 /// Runs the BLOB OPEN that was begun.

@@ -37,6 +37,8 @@ pub(super) const BLOB: Parameter = parameter(
 );
 pub(super) const UPLOAD: Parameter =
     parameter("upload", Location::Query, "string", "The ID of a resumable upload, as returned by POST with `?upload`.");
+pub(super) const VERSION_ID: Parameter =
+    parameter("version-id", Location::Query, "string", "The ID of a version. For a copy, that of the source.");
 pub(super) const JOB: Parameter = parameter("id", Location::Path, "string", "The job ID.");
 pub(super) const SYNC: Parameter = parameter(
     "Larder-Sync",

@@ -11,7 +11,7 @@
 pub use super::parameters::COMMON_PARAMETERS;
 use super::parameters::{
     ATOMIC, BASE64, BLOB, BUCKET, CHANNEL, CHANNELS, FIELD, IF_CHANGED, IF_MATCH, IF_NEW_PATH, IF_SAME, INDEX, JOB,
-    JSON_PATH, KEY, MEMBER, PATH_ARGS, PATTERNS, QUEUE, SIDE, START, STOP, SYNC, UPLOAD,
+    JSON_PATH, KEY, MEMBER, PATH_ARGS, PATTERNS, QUEUE, SIDE, START, STOP, SYNC, UPLOAD, VERSION_ID,
 };
 use super::route::parameter;
 pub use super::route::{Action, ArgSource, Location, Parameter, ReplyFormat, Route};
@@ -540,12 +540,8 @@ pub static ROUTES: &[Route] = &[
             BLOB,
             parameter("If-Match", Location::Header, "string", "Only if the blob has this ETag."),
             parameter("If-None-Match", Location::Header, "string", "`*`: only if there is no such blob."),
-            parameter(
-                "Larder-Copy-From",
-                Location::Header,
-                "string",
-                "Copies this blob, `bucket/name`, instead of taking a body.",
-            ),
+            parameter("Larder-Copy-From", Location::Header, "string", "Copies this `bucket/name` instead of a body."),
+            VERSION_ID,
             UPLOAD,
             parameter("offset", Location::Query, "integer", "The offset of the body in the upload; by default 0."),
             SYNC,
@@ -570,6 +566,7 @@ pub static ROUTES: &[Route] = &[
                 "string",
                 "Returns the range if the blob has this ETag, and otherwise the whole blob.",
             ),
+            VERSION_ID,
             UPLOAD,
         ],
         statuses: &[
@@ -645,12 +642,13 @@ pub static ROUTES: &[Route] = &[
         method: Method::Delete,
         path: "/v1/blobs/{bucket}/{name}",
         action: Action::BlobDelete,
-        summary: "Removes a blob, or aborts a resumable upload.",
+        summary: "Removes a blob or a version, or aborts a resumable upload.",
         parameters: &[
             BUCKET,
             BLOB,
             parameter("If-Match", Location::Header, "string", "Only if the blob has this ETag."),
             parameter("If-None-Match", Location::Header, "string", "Only if the blob does not have this ETag."),
+            VERSION_ID,
             UPLOAD,
             SYNC,
         ],

@@ -31,8 +31,12 @@ const ACTIONS: &[(&str, Class, &str)] = &[
     ("PutObject", Object, "put"),
     ("PutObjectAcl", Object, "field"),
     ("PutObjectTagging", Object, "field"),
-    // As in an S3 bucket that never had versioning, there is no earlier version that these could apply to.
-    ("DeleteObjectVersion", Object, "del"),
+    ("BypassGovernanceRetention", Object, "bypass"),
+    ("GetObjectLegalHold", Object, "open"),
+    ("GetObjectRetention", Object, "open"),
+    ("PutObjectLegalHold", Object, "hold"),
+    ("PutObjectRetention", Object, "retain"),
+    ("DeleteObjectVersion", Object, "delversion"),
     ("DeleteObjectVersionTagging", Object, "field"),
     ("GetObjectVersion", Object, "open"),
     ("GetObjectVersionAcl", Object, "open"),
@@ -45,6 +49,7 @@ const ACTIONS: &[(&str, Class, &str)] = &[
     ("GetBucketCORS", Bucket, "settings"),
     ("GetBucketLocation", Bucket, "stat"),
     ("GetBucketNotification", Bucket, "getconfig"),
+    ("GetBucketObjectLockConfiguration", Bucket, "stat"),
     ("GetBucketPolicy", Bucket, "getconfig"),
     ("GetBucketPolicyStatus", Bucket, "getconfig"),
     ("GetBucketTagging", Bucket, "settings"),
@@ -58,7 +63,9 @@ const ACTIONS: &[(&str, Class, &str)] = &[
     ("DeleteBucketPolicy", Administration, ""),
     ("PutBucketAcl", Administration, ""),
     ("PutBucketNotification", Administration, ""),
+    ("PutBucketObjectLockConfiguration", Administration, ""),
     ("PutBucketPolicy", Administration, ""),
+    ("PutBucketVersioning", Administration, ""),
     ("PutLifecycleConfiguration", Administration, ""),
 ];
 
@@ -75,6 +82,18 @@ const fn bit(name: &str) -> u64 {
     1 << index
 }
 
+/// Each action on the current version, and the one that takes its place in a request that names a version.
+const BY_VERSION: [(Actions, Actions); 8] = [
+    (actions!("DeleteObject"), actions!("DeleteObjectVersion")),
+    (actions!("DeleteObjectTagging"), actions!("DeleteObjectVersionTagging")),
+    (actions!("GetObject"), actions!("GetObjectVersion")),
+    (actions!("GetObjectAcl"), actions!("GetObjectVersionAcl")),
+    (actions!("GetObjectAttributes"), actions!("GetObjectVersionAttributes")),
+    (actions!("GetObjectTagging"), actions!("GetObjectVersionTagging")),
+    (actions!("PutObjectAcl"), actions!("PutObjectVersionAcl")),
+    (actions!("PutObjectTagging"), actions!("PutObjectVersionTagging")),
+];
+
 impl Actions {
     pub(super) const NONE: Actions = Actions(0);
     const ALL: Actions = Actions((1 << ACTIONS.len()) - 1);
@@ -84,6 +103,23 @@ impl Actions {
     pub(super) const LISTINGS: Actions = actions!("ListBucket", "ListBucketMultipartUploads", "ListBucketVersions");
     /// What it takes to repair a policy.
     pub(super) const ON_POLICY: Actions = actions!("DeleteBucketPolicy", "GetBucketPolicy", "PutBucketPolicy");
+    /// These are granted only by their names. Otherwise wildcards that were written before they existed would grant them.
+    pub(super) const ON_LOCKS: Actions =
+        actions!("BypassGovernanceRetention", "PutObjectLegalHold", "PutObjectRetention");
+    /// Releases without the feature `blob-versions` cannot read a policy that names only these.
+    pub(super) const SINCE_VERSIONS: Actions = Actions::ON_LOCKS.with(actions!(
+        "GetBucketObjectLockConfiguration",
+        "GetObjectLegalHold",
+        "GetObjectRetention",
+        "PutBucketObjectLockConfiguration",
+        "PutBucketVersioning"
+    ));
+
+    /// The same actions, for a request that names a version.
+    fn by_version(self) -> Actions {
+        let replaced = BY_VERSION.iter().filter(|(current, _)| self.overlaps(*current));
+        replaced.fold(self, |actions, (current, by_version)| actions.without(*current).with(*by_version))
+    }
 
     const fn of_class(class: Class) -> Actions {
         let (mut bits, mut index) = (0, 0);
@@ -138,6 +174,9 @@ impl Actions {
             "GetBucketVersioning" => actions!("GetBucketVersioning"),
             "GetObjectAcl" => actions!("GetObjectAcl"),
             "GetObjectAttributes" => actions!("GetObject", "GetObjectAttributes"),
+            "GetObjectLegalHold" => actions!("GetObjectLegalHold"),
+            "GetObjectLockConfiguration" => actions!("GetBucketObjectLockConfiguration"),
+            "GetObjectRetention" => actions!("GetObjectRetention"),
             "GetObjectTagging" => actions!("GetObjectTagging"),
             "ListObjectVersions" => actions!("ListBucket", "ListBucketVersions"),
             "PutObjectTagging" => actions!("PutObjectTagging"),
@@ -174,7 +213,17 @@ impl<'a> Access<'a> {
             prefix: None,
             delimiter: None,
         };
-        match &arg(1).to_ascii_lowercase()[..] {
+        let mut subcommand = arg(1).to_ascii_lowercase();
+        if subcommand == b"bypass" {
+            access.require(actions!("BypassGovernanceRetention"));
+            subcommand = if arg(4).eq_ignore_ascii_case(b"RETAIN") { b"retain".into() } else { b"delversion".into() };
+        }
+        let names_version = match &subcommand[..] {
+            b"get" | b"head" | b"open" => 4 < args.len(),
+            b"field" => 6 < args.len(),
+            other => other == b"delversion",
+        };
+        match &subcommand[..] {
             b"get" | b"head" | b"open" => access.require(actions!("GetObject")),
             b"accessed" => access.performed = actions!("GetObject"),
             b"begin" | b"check" => access.store(options(4)),
@@ -182,7 +231,10 @@ impl<'a> Access<'a> {
             b"part" => access.require(actions!("PutObject")),
             b"parts" => access.require(actions!("ListMultipartUploadParts")),
             b"abort" => access.require(actions!("AbortMultipartUpload")),
-            b"del" => access.require(actions!("DeleteObject")),
+            b"del" | b"delversion" => access.require(actions!("DeleteObject")),
+            b"hold" => access.require(actions!("PutObjectLegalHold")),
+            b"retain" => access.require(actions!("PutObjectRetention")),
+            b"versions" => access.list(actions!("ListBucket", "ListBucketVersions"), arg(3), options(4)),
             b"field" => access.change_field(arg(4), arg(5)),
             b"list" => access.list(actions!("ListBucket"), arg(3), options(4)),
             b"uploads" => access.list(actions!("ListBucketMultipartUploads"), arg(3), options(4)),
@@ -201,6 +253,11 @@ impl<'a> Access<'a> {
         if let Some(actions) = Actions::of_operation(operation) {
             (access.required, access.performed) = (vec![actions], actions);
         }
+        if names_version {
+            // Denying an action on the current version also denies it on the others. Allowing it does not allow that.
+            access.required = access.required.into_iter().map(Actions::by_version).collect();
+            access.performed = access.performed.with(access.performed.by_version());
+        }
         if access.performed.overlaps(Actions::OF_OBJECTS) {
             access.resource.extend([b"/", arg(3)].concat());
         }
@@ -214,16 +271,11 @@ impl<'a> Access<'a> {
         self.performed = self.performed.with(actions);
     }
 
-    fn store(&mut self, mut options: &[&[u8]]) {
+    fn store(&mut self, options: &[&[u8]]) {
         self.require(actions!("PutObject"));
-        while let [keyword, name, rest @ ..] = options {
-            options = rest;
+        for option in each_option(options) {
+            let [keyword, name, value] = option else { continue };
             let is_meta = keyword.eq_ignore_ascii_case(b"META");
-            if !is_meta && !keyword.eq_ignore_ascii_case(b"PART") {
-                continue;
-            }
-            let [value, rest @ ..] = rest else { return };
-            options = rest;
             if is_meta && name.eq_ignore_ascii_case(b":acl") && !value.starts_with(b"bucket-owner-") {
                 self.require(actions!("PutObjectAcl"));
             } else if is_meta && name.eq_ignore_ascii_case(b":tags") {
@@ -254,6 +306,28 @@ impl<'a> Access<'a> {
     }
 }
 
+/// Each option of a write: its keyword, followed by its values.
+fn each_option<'o, 'a>(mut options: &'o [&'a [u8]]) -> impl Iterator<Item = &'o [&'a [u8]]> {
+    std::iter::from_fn(move || {
+        let is = |word: &str| options.first().is_some_and(|keyword| keyword.eq_ignore_ascii_case(word.as_bytes()));
+        let count = if is("META") || is("PART") || is("RETAIN") { 3 } else { 2 - usize::from(is("WITHVERSION")) };
+        options.split_off(..count)
+    })
+}
+
+/// The subcommands whose permission a command also needs: the one that BYPASS runs, or those that set the lock of a new blob.
+pub fn implied_subcommands(args: &[&[u8]]) -> Vec<&'static str> {
+    let is = |word: &str| args.get(1).is_some_and(|subcommand| subcommand.eq_ignore_ascii_case(word.as_bytes()));
+    let from = if is("begin") || is("check") { Some(4) } else { (is("commit") || is("put")).then_some(5) };
+    let implied = |option: &[&[u8]]| {
+        ["hold", "retain"].into_iter().find(|subcommand| option[0].eq_ignore_ascii_case(subcommand.as_bytes()))
+    };
+    if is("bypass") {
+        return vec![args.get(4..5).and_then(implied).unwrap_or("delversion")];
+    }
+    each_option(from.and_then(|from| args.get(from..)).unwrap_or_default()).filter_map(implied).collect()
+}
+
 fn action_of_setting(name: &[u8]) -> Actions {
     match &name.to_ascii_lowercase()[..] {
         b"acl" | b"ownership" => actions!("PutBucketAcl"),
@@ -268,9 +342,13 @@ fn action_of_config(subcommand: &[u8], kind: &[u8]) -> Actions {
     match (subcommand, ConfigKind::named(kind)) {
         (b"getconfig", Some(ConfigKind::Lifecycle)) => actions!("GetLifecycleConfiguration"),
         (b"getconfig", Some(ConfigKind::Notification)) => actions!("GetBucketNotification"),
+        (b"getconfig", Some(ConfigKind::Versioning)) => actions!("GetBucketVersioning"),
+        (b"getconfig", Some(ConfigKind::ObjectLock)) => actions!("GetBucketObjectLockConfiguration"),
         (b"getconfig", _) => actions!("GetBucketPolicy"),
         (b"delconfig" | b"setconfig", Some(ConfigKind::Lifecycle)) => actions!("PutLifecycleConfiguration"),
         (b"delconfig" | b"setconfig", Some(ConfigKind::Notification)) => actions!("PutBucketNotification"),
+        (b"delconfig" | b"setconfig", Some(ConfigKind::Versioning)) => actions!("PutBucketVersioning"),
+        (b"delconfig" | b"setconfig", Some(ConfigKind::ObjectLock)) => actions!("PutBucketObjectLockConfiguration"),
         (b"delconfig", _) => actions!("DeleteBucketPolicy"),
         (b"setconfig", _) => actions!("PutBucketPolicy"),
         // A subcommand that is missing above is never granted, and any Deny statement for the user refuses it.

@@ -26,10 +26,11 @@ mod decision;
 mod pattern;
 mod statement;
 
+pub use actions::implied_subcommands;
 pub use decision::{Decision, Policy, Principal};
 
-use super::access;
 use super::config::{Cache, ConfigKind, parse_cached};
+use super::{access, versioning};
 use actions::Actions;
 use base::TimeMs;
 use engine::acl::{Account, Deletions};
@@ -62,12 +63,21 @@ impl Policy {
         parse(text).or_else(|_| parse(DENY_ALL)).expect("the constant is a valid policy")
     }
 
+    /// Whether it lets anyone destroy a version.
+    pub(super) fn grants_delversion(&self) -> bool {
+        let granted = self.statements.iter().filter(|statement| statement.allows);
+        granted.flat_map(|statement| statement.actions.subcommands()).any(|subcommand| subcommand == "delversion")
+    }
+
     /// Checks a new policy against its bucket, the users and the permissions of its author. Returns the time to store
     /// with it.
-    pub(super) fn validate(&self, call: &Call<'_>, bucket: &[u8]) -> Result<TimeMs, Error> {
+    pub(super) fn validate(&self, call: &mut Call<'_>, bucket: &[u8]) -> Result<TimeMs, Error> {
         let (users, mut since, mut granted) = (call.host.users(), call.now(), Actions::NONE);
         for statement in &self.statements {
             statement.ensure_about(bucket).map_err(|reason| ConfigKind::Policy.error(&reason))?;
+            if statement.needs_versions {
+                versioning::ensure_available(call)?;
+            }
             for name in &statement.users {
                 if users.find(name).is_none() {
                     let reason = format!("there is no user {:?}", String::from_utf8_lossy(name));

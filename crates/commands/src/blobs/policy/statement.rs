@@ -20,6 +20,8 @@ pub(super) struct Statement {
     pub(super) users: Vec<Vec<u8>>,
     excludes_users: bool,
     pub(super) actions: Actions,
+    /// It has an action that needs the feature `blob-versions`.
+    pub(super) needs_versions: bool,
     resources: Vec<Pattern>,
     excludes_resources: bool,
     conditions: Vec<Condition>,
@@ -59,17 +61,24 @@ fn parse_principals(value: &Value) -> Result<Vec<&str>, Invalid> {
     Ok(names)
 }
 
-fn parse_actions(statement: Object<'_>, allows: bool) -> Result<Actions, Invalid> {
+/// Also returns [`Statement::needs_versions`].
+fn parse_actions(statement: Object<'_>, allows: bool) -> Result<(Actions, bool), Invalid> {
     let ((names, excludes), mut actions) = (either(statement, "Action")?, Actions::NONE);
+    let (mut ungranted, mut needs_versions) = (Actions::ADMINISTRATION.with(Actions::ON_LOCKS), false);
     for name in document::texts(names, "Action")? {
         let named = Actions::parse(name)?;
-        if allows && !excludes && named.without(Actions::ADMINISTRATION) == Actions::NONE {
+        let effective = if allows && !excludes { named.without(Actions::ADMINISTRATION) } else { named };
+        needs_versions |= effective.without(Actions::SINCE_VERSIONS) == Actions::NONE;
+        if effective == Actions::NONE {
             return Err(format!("a policy cannot grant {name}; that takes an ACL rule"));
         }
         actions = actions.with(named);
+        if !excludes && !name.contains(['*', '?']) {
+            ungranted = ungranted.without(named.without(Actions::ADMINISTRATION));
+        }
     }
     let actions = if excludes { actions.complement() } else { actions };
-    Ok(if allows { actions.without(Actions::ADMINISTRATION) } else { actions })
+    Ok((if allows { actions.without(ungranted) } else { actions }, needs_versions))
 }
 
 fn parse_resource(text: &str, has_variables: bool) -> Result<Pattern, Invalid> {
@@ -119,7 +128,8 @@ impl Statement {
         if allows && excludes_users {
             return Err("NotPrincipal needs the effect Deny".to_owned());
         }
-        let (principals, actions) = (parse_principals(principals)?, parse_actions(statement, allows)?);
+        let (principals, (actions, needs_versions)) =
+            (parse_principals(principals)?, parse_actions(statement, allows)?);
         let (resources, excludes_resources) = either(statement, "Resource")?;
         let resources = document::texts(resources, "Resource")?.into_iter();
         let conditions = statement.member("Condition").map(|value| parse_conditions(value, has_variables));
@@ -133,6 +143,7 @@ impl Statement {
             users: principals.iter().filter(|name| **name != "*").map(|name| name.as_bytes().to_vec()).collect(),
             excludes_users,
             actions,
+            needs_versions,
             resources: resources.map(|text| parse_resource(text, has_variables)).collect::<Result<_, _>>()?,
             excludes_resources,
             conditions,
