@@ -85,6 +85,34 @@ def test_a_bucket_under_an_unknown_domain_is_refused(server):
     assert send_signed(server, "GET", url_of(server, "/two/f", "one.other.example")).body == b"kept"
 
 
+def test_a_bucket_that_is_created_through_a_host_of_its_name_disturbs_no_other(server):
+    for bucket, host in (("files", "files.example.test"), ("minio", "minio.localhost")):
+        assert send_signed(server, "PUT", url_of(server, f"/{bucket}", host)).status == 200
+        assert send_signed(server, "GET", url_of(server, "/two/f", host)).body == b"kept"
+        assert send_signed(server, "DELETE", url_of(server, "/two/f", f"{bucket}.other.example")).status == 400
+        assert send_signed(server, "DELETE", url_of(server, f"/{bucket}", host)).status == 204
+
+
+def test_minio_localhost_is_the_server_unless_it_is_a_bucket(server):
+    def status(method, path):
+        return send_signed(server, method, url_of(server, path, "minio.localhost")).status
+
+    assert [status("GET", "/"), status("GET", "/two/f"), status("HEAD", "/"), status("PUT", "/")] == [200, 200, 404, 200]
+    assert [status("DELETE", "/two/f"), status("PUT", "/a")] == [204, 200]
+    assert (contents(server.client(), "two"), contents(server.client(), "minio")) == ({"f": b"kept"}, {"a": b""})
+
+
+def test_a_leading_slash_is_part_of_the_key_unless_the_setting_strips_it(server):
+    s3 = server.client()
+    assert send_signed(server, "GET", "/two//f").status == 404
+    assert server.call("CONFIG", "SET", "s3-strip-leading-slash", "yes") == b"OK"
+    s3.copy_object(Bucket="two", Key="//dir/g", CopySource={"Bucket": "two", "Key": "/f"})
+    assert send_form(server, "/two", s3.generate_presigned_post("two", "/dir/h")["fields"]).status == 204
+    assert [one["Key"] for one in s3.list_objects_v2(Bucket="two", Prefix="/dir/")["Contents"]] == ["dir/g", "dir/h"]
+    s3.delete_objects(Bucket="two", Delete={"Objects": [{"Key": "/f"}, {"Key": "/dir/h"}]})
+    assert (contents(s3, "two"), s3.get_object(Bucket="two", Key="/dir/g")["Body"].read()) == ({"dir/g": b"kept"}, b"kept")
+
+
 def test_the_setting_takes_only_host_names(server):
     for value in ("https://a.example", "a.example:9000", "*.example", "a..example", "127.0.0.1"):
         assert isinstance(server.call("CONFIG", "SET", "s3-domain", value), Refused), value

@@ -4,6 +4,7 @@ import base64
 import contextlib
 import itertools
 import json
+from xml.etree import ElementTree
 
 import pytest
 
@@ -195,6 +196,21 @@ def test_a_copy_does_not_reveal_tags_that_are_denied(server, s3, box):
     assert error_of(user.s3.copy_object, **copy | {"CopySource": f"{box}/secret/a"}) is None
     s3.copy_object(**copy)
     assert user.s3.get_object_tagging(Bucket=box, Key="open/copy")["TagSet"] == [{"Key": "salary", "Value": "7"}]
+
+
+def test_a_listing_has_the_metadata_that_the_requester_may_read(server, s3, box):
+    for key in ("all", "hidden", "untagged"):
+        s3.put_object(Bucket=box, Key=key, ContentType="text/plain", Metadata={"owner-id": "a<b"}, Tagging="t=1")
+    server.call("BLOB", "FIELD", box, "all", "no name", "x")
+    allowed = statement("Allow", "*", "ListBucket GetObject", f"{box} {box}/all {box}/untagged")
+    configure(server, box, "POLICY", policy(allowed, statement("Deny", "*", "GetObjectTagging", f"{box}/untagged")))
+    listed = ElementTree.fromstring(send(server, "GET", f"/{box}?list-type=2&metadata=true").body).iterfind("{*}Contents")
+    names = ("{*}Key", "*/{*}content-type", "*/{*}X-Amz-Meta-Owner-Id", "{*}UserTags")
+    assert [[one.findtext(name) for name in names] for one in listed] == [
+        ["all", "text/plain", "a<b", "t=1"],
+        ["hidden", None, None, None],
+        ["untagged", "text/plain", "a<b", None],
+    ]
 
 
 def test_the_metadata_of_a_form_cannot_set_properties(server, s3, box):

@@ -12,7 +12,7 @@
 //! Invariant: an unsigned request can do what is public. It has the permissions of the user `default` only if that user needs
 //! no password and there is no root key.
 
-use crate::address::Address;
+use crate::address::{Address, SERVER_HOST};
 use crate::api::{Api, bad_request};
 use crate::versions::{Target, is_absence};
 use crate::{root_key, test_keys};
@@ -247,7 +247,11 @@ impl Api {
         has_lock: bool,
     ) -> S3Result<()> {
         let Some(account) = self.requester().account else { return Err(s3_error!(AccessDenied)) };
+        let server_host = self.address.lock().server_host.clone();
         let mut args: Vec<&[u8]> = vec![b"BLOB", b"CREATE", bucket.as_bytes(), b"acl", acl.as_bytes()];
+        if let Some(name) = &server_host {
+            args.extend([SERVER_HOST.as_bytes(), name.as_bytes()]);
+        }
         if has_lock {
             self.ensure_versions_available()?;
             args.insert(3, b"OBJECTLOCK");

@@ -1,7 +1,7 @@
-//! Reserves the memory of a request body that is collected before it is used: a form, XML, or a body that is signed as a whole.
+//! Reserves the memory of a request body that is collected before it is used: XML, or a body that is signed as a whole.
 //!
 //! A large body also needs a slot, so that concurrent ones wait instead of being refused. It takes the slot only when it has
-//! become large. By then `s3s` has verified the signature of a form.
+//! become large. By then `s3s` has verified the signature of XML.
 
 use budget::Reservation;
 use clients::fair_slots::{FairSlots, Slot};

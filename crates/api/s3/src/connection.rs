@@ -75,7 +75,7 @@ static FORM_CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| confi
 fn config(skew_seconds_max: Option<u32>) -> Arc<StaticConfigProvider> {
     let mut config = S3Config::default();
     config.xml_max_body_size = XML_BYTES_MAX;
-    config.post_object_max_file_size = forms::FILE_BYTES_MAX;
+    config.post_object_max_file_size = OBJECT_BYTES_MAX;
     config.presigned_url_max_skew_time_secs = skew_seconds_max.unwrap_or(config.presigned_url_max_skew_time_secs);
     Arc::new(StaticConfigProvider::new(Arc::new(config)))
 }
@@ -465,7 +465,7 @@ async fn call(
         Body::http_body(chunked)
     } else if let Some(boundary) = boundary {
         service = builder_of(api, &FORM_CONFIG).build();
-        match forms::receive(&mut parts, body, &boundary, &address.bucket, |body| memory.count(body, 1, user)).await {
+        match forms::receive(&mut parts, body, &boundary, &address.bucket).await {
             Ok(body) => body,
             Err(error) => return error_response(api.annotate_error(error)),
         }

@@ -11,31 +11,30 @@
 //! - answers 403 if the fields are not what the policy demands,
 //! - uses the fields `acl` and `tagging`, and writes the ETag with its quotes.
 //!
-//! `s3s` keeps the file in memory, so it needs a reservation (`buffered.rs`).
+//! Deliberately not here: the file, which `s3s` never sees (`form_file.rs`).
 //!
 //! Invariant: `s3s` sees exactly the fields that are used here. So the policy covers them.
 
 use crate::api::Api;
-use crate::errors::WithDetail;
+use crate::form_file::{FileEnd, stand_in};
 use crate::properties::tags_text;
+use crate::receive::{OBJECT_BYTES_MAX, Reader, too_large};
 use crate::versions::VERSION_ID;
 use crate::{objects, options};
 use http_body_util::BodyExt;
-use hyper::body::{Bytes, Frame};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
+use parking_lot::Mutex;
 use s3s::dto::{ETag, ObjectCannedACL, PutObjectInput, PutObjectOutput, Tagging};
 use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize, Deserializer};
-use s3s::{Body, S3Request, S3Response, S3Result, StdError, s3_error};
+use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
 use std::collections::BTreeMap;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Maximum size of the file.
-pub const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Maximum size of the fields before the file, as in S3.
 const FIELDS_BYTES_MAX: usize = 20 << 10;
 /// Timeout for receiving these fields.
@@ -138,7 +137,16 @@ impl Form {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// `s3s` refuses a policy that cannot be read, and a file of a wrong length.
+    /// The sizes of the file that the policy allows.
+    fn sizes(&self) -> RangeInclusive<u64> {
+        let conditions = PostPolicy::from_base64(self.field("policy")).map(|policy| policy.conditions);
+        conditions.iter().flatten().fold(0..=OBJECT_BYTES_MAX, |sizes, condition| match condition {
+            PostPolicyCondition::ContentLengthRange { min, max } => *sizes.start().max(min)..=*sizes.end().min(max),
+            _ => sizes,
+        })
+    }
+
+    /// `s3s` refuses a policy that cannot be read.
     fn ensure_allowed(&self, bucket: &str) -> S3Result<()> {
         let is_signed = self.0.contains_key("x-amz-signature") || self.0.contains_key("signature");
         if self.0.contains_key("policy") && !is_signed {
@@ -158,36 +166,15 @@ impl Form {
     }
 }
 
-/// A form body whose first bytes have already been read.
-struct FormBody {
-    start: Option<Bytes>,
-    rest: Body,
-}
+/// The file of a form, as an extension of its request.
+#[derive(Clone)]
+struct File(Arc<Mutex<Option<Reader>>>);
 
-impl hyper::body::Body for FormBody {
-    type Data = Bytes;
-    type Error = StdError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
-        match self.start.take() {
-            Some(start) => Poll::Ready(Some(Ok(Frame::data(start)))),
-            None => Pin::new(&mut self.rest).poll_frame(ctx),
-        }
-    }
-}
-
-/// Receives the fields of a form, and returns its body for `s3s`. The file passes through `count`.
-pub async fn receive(
-    parts: &mut Parts,
-    mut body: Body,
-    boundary: &str,
-    bucket: &str,
-    count: impl FnOnce(Body) -> Body,
-) -> S3Result<Body> {
+/// Receives the fields of a form, and returns its body for `s3s`.
+pub async fn receive(parts: &mut Parts, mut body: Body, boundary: &str, bucket: &str) -> S3Result<Body> {
     let length = parts.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-    if length.is_some_and(|length| FILE_BYTES_MAX + FIELDS_BYTES_MAX as u64 <= length) {
-        let error = s3_error!(EntityTooLarge, "a form can send a file of at most {} MiB", FILE_BYTES_MAX >> 20);
-        return Err(error.with("MaxSizeAllowed", FILE_BYTES_MAX));
+    if let Some(length) = length.filter(|length| OBJECT_BYTES_MAX + FIELDS_BYTES_MAX as u64 <= *length) {
+        return Err(too_large(length));
     }
     let (mut text, deadline) = (Vec::new(), Instant::now() + Duration::from_secs(FIELDS_SECONDS_MAX));
     let (form, file_at) = loop {
@@ -205,17 +192,20 @@ pub async fn receive(
         }
     };
     form.ensure_allowed(bucket)?;
-    let start = [&form.text(boundary), &text[file_at..]].concat();
+    let sizes = form.sizes();
+    let for_s3s = stand_in(form.text(boundary), boundary, length.unwrap_or(u64::MAX).min(*sizes.start()));
+    let file = Reader::of_form(body, FileEnd::new(boundary, sizes, text.split_off(file_at)));
+    parts.extensions.insert(File(Arc::new(Mutex::new(Some(file)))));
     // `s3s` must split the form at the same boundary.
     let content_type = HeaderValue::try_from(format!("multipart/form-data; boundary=\"{boundary}\""));
     parts.headers.insert(CONTENT_TYPE, content_type.map_err(|_| s3_error!(MalformedPOSTRequest))?);
     parts.extensions.insert(form);
-    Ok(Body::http_body(FormBody { start: Some(start.into()), rest: count(body) }))
+    Ok(for_s3s)
 }
 
 /// Stores the object of a PUT, or of a form that `s3s` has converted to a PUT.
 pub async fn put(api: &Api, mut request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
-    let Some(form) = request.extensions.remove::<Form>() else { return objects::put(api, request).await };
+    let Some(form) = request.extensions.remove::<Form>() else { return objects::put(api, request, None).await };
     if let Some(acl) = form.0.get("acl") {
         request.input.acl = Some(ObjectCannedACL::from(acl.clone()));
     }
@@ -227,7 +217,9 @@ pub async fn put(api: &Api, mut request: S3Request<PutObjectInput>) -> S3Result<
         let tagging = tagging.map_err(|_| s3_error!(MalformedXML, "the tags cannot be read"))?;
         request.input.tagging = Some(tags_text(&tagging.tag_set)?);
     }
-    let mut response = objects::put(api, request).await?;
+    let file = request.extensions.remove().and_then(|File(file)| file.lock().take());
+    request.input.content_length = None;
+    let mut response = objects::put(api, request, Some(file.expect("a form has a file"))).await?;
     let version = response.output.version_id.take().and_then(|id| HeaderValue::try_from(id).ok());
     response.headers.extend(version.map(|id| (VERSION_ID, id)));
     if let Some(etag) = response.output.e_tag.take() {

@@ -28,12 +28,13 @@
 //! | `buckets.rs`, `cors.rs` | buckets, their settings, and CORS |
 //! | `policy.rs`, `lifecycle.rs`, `notifications.rs`, `documents.rs` | the configuration of a bucket, and its JSON |
 //! | `unset.rs` | the settings that no bucket can have |
-//! | `listing.rs` | object listings |
+//! | `listing.rs`, `listed_metadata.rs` | object listings |
+//! | `slashes.rs` | keys that begin with a slash |
 //! | `versions.rs`, `locks.rs` | versioning and object lock |
 //! | `objects.rs`, `copy.rs`, `remove.rs` | storing, reading, copying and removing objects |
 //! | `snowball.rs`, `archive.rs` | uploads of tar archives that are unpacked |
 //! | `listen.rs` | MinIO's event stream |
-//! | `forms.rs` | browser-based uploads |
+//! | `forms.rs`, `form_file.rs` | browser-based uploads |
 //! | `properties.rs` | stored headers, metadata and tags |
 //! | `receive.rs`, `checksums.rs`, `send.rs` | object bodies and their checksums |
 //! | `uploads.rs` | multipart uploads |
@@ -59,10 +60,12 @@ mod copy;
 mod cors;
 mod documents;
 mod errors;
+mod form_file;
 mod forms;
 mod guard;
 mod interim;
 mod lifecycle;
+mod listed_metadata;
 mod listen;
 mod listing;
 mod locks;
@@ -81,6 +84,7 @@ mod send;
 mod signature;
 mod signature_v2;
 mod signature_v4;
+mod slashes;
 mod snowball;
 mod startup;
 mod table;

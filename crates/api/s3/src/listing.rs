@@ -5,6 +5,7 @@
 use crate::access::RequiredAccess;
 use crate::api::{Api, ArgsBuilder};
 use crate::objects::{strong_etag, timestamp};
+use crate::query::Query;
 use crate::signature_v4::ESCAPED_IN_PATHS;
 use crate::workarounds::{echoed, is_forbidden_in_xml};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
@@ -176,9 +177,13 @@ pub async fn list_objects_v2(
     let after = token.as_deref().or(input.start_after.as_deref());
     let page = api.objects(&input.bucket, input.prefix.as_deref(), delimiter, after, count).await?;
     let owner = if input.fetch_owner == Some(true) { Some(api.owner_of(&input.bucket).await?) } else { None };
-    Ok(S3Response::new(ListObjectsV2Output {
+    let (mut contents, mut elements) = (objects_of(&page, encoding, owner.as_ref()), None);
+    if Query::of(&request.uri)?.get("metadata") == Some("true") {
+        elements = Some(Box::pin(api.with_metadata(&input.bucket, &page, std::mem::take(&mut contents))).await?);
+    }
+    let mut response = S3Response::new(ListObjectsV2Output {
         key_count: Some((page.entries.len() + page.prefixes.len()) as i32),
-        contents: Some(objects_of(&page, encoding, owner.as_ref())),
+        contents: Some(contents),
         common_prefixes: encoding.prefixes(&page.prefixes),
         is_truncated: Some(page.next.is_some()),
         next_continuation_token: page.next.map(token_of),
@@ -190,5 +195,9 @@ pub async fn list_objects_v2(
         name: Some(input.bucket),
         encoding_type: input.encoding_type,
         request_charged: None,
-    }))
+    });
+    if let Some(elements) = elements {
+        response.extensions.insert(elements);
+    }
+    Ok(response)
 }

@@ -12,7 +12,7 @@ use crate::api::{Api, ArgsBuilder};
 use crate::checksums::StoredChecksum;
 use crate::errors::{WithDetail, precondition_failed};
 use crate::properties::{self, Properties, checksum_of, part_checksum_of, properties};
-use crate::receive::{IncomingBody, Received, Stored, algorithm_of_trailer, expected_checksums};
+use crate::receive::{IncomingBody, Reader, Received, Stored, algorithm_of_trailer, expected_checksums};
 use crate::send;
 use crate::snowball::{self, Snowball};
 use crate::versions::{Target, Written};
@@ -167,7 +167,12 @@ impl Api {
     }
 }
 
-pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
+/// Stores the body of the request, or else the `file` of a form.
+pub async fn put(
+    api: &Api,
+    request: S3Request<PutObjectInput>,
+    file: Option<Reader>,
+) -> S3Result<S3Response<PutObjectOutput>> {
     let S3Request { input, headers, trailing_headers, extensions, .. } = request;
     let (mut conditions, mut options) = (ArgsBuilder::default(), ArgsBuilder::default());
     put_conditions(&mut conditions, input.if_match.as_ref(), input.if_none_match.as_ref());
@@ -189,7 +194,7 @@ pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Re
     let incoming = IncomingBody {
         wanted: expected_checksums!(input, &headers),
         bytes: input.content_length,
-        body: input.body,
+        reader: file.unwrap_or_else(|| Reader::of(input.body)),
         trailers: trailing_headers,
         announced: algorithm_of_trailer(&headers),
     };

@@ -8,6 +8,7 @@
 use crate::api::{Api, bad_request};
 use crate::checksums::{Algorithm, BodyHasher, ExpectedChecksums, StoredChecksum};
 use crate::errors::WithDetail;
+use crate::form_file::FileEnd;
 use engine::staging::INLINE_BYTES_MAX;
 use http_body_util::BodyExt;
 use hyper::HeaderMap;
@@ -40,7 +41,7 @@ pub struct Received {
 
 /// A body that is to be received.
 pub struct IncomingBody {
-    pub body: Option<StreamingBlob>,
+    pub reader: Reader,
     pub bytes: Option<i64>,
     pub wanted: ExpectedChecksums,
     pub trailers: Option<TrailingHeaders>,
@@ -116,15 +117,51 @@ pub struct Reader {
     /// When the first part was asked for.
     begun: Option<Instant>,
     bytes: u64,
+    /// If the body is the rest of a form, only its file is read.
+    file_end: Option<FileEnd>,
 }
 
 impl Reader {
     pub fn new(body: Body) -> Reader {
-        Reader { body, begun: None, bytes: 0 }
+        Reader { body, begun: None, bytes: 0, file_end: None }
+    }
+
+    /// Reads the body in the input of an operation.
+    pub fn of(body: Option<StreamingBlob>) -> Reader {
+        Reader::new(body.map_or_else(Body::empty, Body::from))
+    }
+
+    /// Reads the file of a form.
+    pub fn of_form(rest: Body, file_end: FileEnd) -> Reader {
+        Reader { file_end: Some(file_end), ..Reader::new(rest) }
     }
 
     /// The next bytes. `None` at the end.
     pub async fn next(&mut self) -> S3Result<Option<Bytes>> {
+        let Some(mut end) = self.file_end.take() else { return self.next_frame().await };
+        let mut part = Bytes::new();
+        while part.is_empty() && !end.is_reached() {
+            part = end.take()?;
+            if part.is_empty() && !end.is_reached() {
+                end.push(&self.next_frame().await?.ok_or_else(|| s3_error!(IncompleteBody, "the form has no end"))?);
+            }
+        }
+        self.file_end = Some(end);
+        Ok(Some(part).filter(|part| !part.is_empty()))
+    }
+
+    /// The bytes up to the end, or until they are too many for a small body.
+    async fn start(&mut self) -> S3Result<Vec<u8>> {
+        let mut start = Vec::new();
+        while start.len() <= INLINE_BYTES_MAX
+            && let Some(part) = self.next().await?
+        {
+            start.extend_from_slice(&part);
+        }
+        Ok(start)
+    }
+
+    async fn next_frame(&mut self) -> S3Result<Option<Bytes>> {
         loop {
             let begun = *self.begun.get_or_insert_with(Instant::now);
             let deadline = CLIENT_MIN_RATE.deadline(begun, usize::try_from(self.bytes).unwrap_or(usize::MAX));
@@ -150,7 +187,8 @@ impl Reader {
     }
 }
 
-fn too_large(bytes: u64) -> S3Error {
+/// The error for a body above [`OBJECT_BYTES_MAX`].
+pub fn too_large(bytes: u64) -> S3Error {
     let error = s3_error!(EntityTooLarge, "upload more than 5 GiB in parts");
     error.with("ProposedSize", bytes).with("MaxSizeAllowed", OBJECT_BYTES_MAX)
 }
@@ -171,15 +209,19 @@ impl IncomingBody {
     /// The body does not match its length or checksum. No file is left.
     pub async fn receive(self, api: &Api, may_be_small: bool) -> S3Result<Received> {
         let length = self.length()?;
-        let body = self.body.map_or_else(Body::empty, Body::from);
-        let mut reader = Reader::new(body);
-        let sums = BodyHasher::new(&self.wanted);
-        let (stored, sums) = if may_be_small && length.is_some_and(|bytes| bytes <= INLINE_BYTES_MAX as u64) {
-            small(&mut reader, sums).await?
+        let (mut reader, mut sums) = (self.reader, BodyHasher::new(&self.wanted));
+        let is_form = reader.file_end.is_some();
+        let may_be_small = may_be_small && length.map_or(is_form, |bytes| bytes <= INLINE_BYTES_MAX as u64);
+        let start = if may_be_small { reader.start().await? } else { Vec::new() };
+        let (stored, sums) = if may_be_small && start.len() <= INLINE_BYTES_MAX {
+            sums.update(&start);
+            (Stored::Small(start), sums)
+        } else if may_be_small && !is_form {
+            return Err(s3_error!(IncompleteBody, "the body is longer than announced"));
         } else {
             let _permit = upload::acquire_upload_permit(&api.verified_user()).await;
             let mut receiving = BlobWriter::new(&api.server, sums);
-            match into_files(&mut reader, &mut receiving, length).await {
+            match into_files(&start, &mut reader, &mut receiving, length).await {
                 Ok(()) => {
                     let (files, sums) = receiving.into_parts();
                     (Stored::Files(files), sums)
@@ -217,20 +259,14 @@ impl ExpectedChecksums {
     }
 }
 
-async fn small(reader: &mut Reader, mut sums: BodyHasher) -> S3Result<(Stored, BodyHasher)> {
-    let mut all = Vec::new();
-    while let Some(part) = reader.next().await? {
-        if INLINE_BYTES_MAX < all.len() + part.len() {
-            return Err(s3_error!(IncompleteBody, "the body is longer than announced"));
-        }
-        all.extend_from_slice(&part);
-    }
-    sums.update(&all);
-    Ok((Stored::Small(all), sums))
-}
-
-async fn into_files(reader: &mut Reader, receiving: &mut BlobWriter<BodyHasher>, length: Option<u64>) -> S3Result<()> {
+async fn into_files(
+    start: &[u8],
+    reader: &mut Reader,
+    receiving: &mut BlobWriter<BodyHasher>,
+    length: Option<u64>,
+) -> S3Result<()> {
     receiving.begin(length).await.map_err(|error| write_error(&error))?;
+    receiving.take(start).await.map_err(|error| write_error(&error))?;
     while let Some(part) = reader.next().await? {
         receiving.take(&part).await.map_err(|error| write_error(&error))?;
     }

@@ -12,7 +12,6 @@ use crate::access::AccessKeys;
 use crate::api::Api;
 use crate::buckets::REGION;
 use crate::buffered::BodyMemory;
-use crate::forms;
 use crate::query::Query;
 use crate::receive::Reader;
 use crate::signature::{Signing, signed_headers};
@@ -29,6 +28,8 @@ use s3s::{Body, S3Result, s3_error};
 use std::sync::Arc;
 use wire::http::ESCAPED;
 
+/// The largest body that is collected to compute its hash.
+const HASHED_BYTES_MAX: u64 = 64 << 20;
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const CREDENTIAL: &str = "X-Amz-Credential";
 const SIGNATURE: &str = "X-Amz-Signature";
@@ -117,19 +118,19 @@ fn canonical_path(parts: &Parts) -> String {
     percent_encode(&decoded, ESCAPED_IN_PATHS).to_string()
 }
 
-/// Receives a body into memory, within the limits for forms. Returns its hash.
+/// Receives a body into memory. Returns its hash.
 async fn buffer(body: &mut Body) -> S3Result<String> {
     let too_large = || {
-        let mib = forms::FILE_BYTES_MAX >> 20;
+        let mib = HASHED_BYTES_MAX >> 20;
         s3_error!(EntityTooLarge, "the signature is wrong, or the body has more than {mib} MiB and needs {PAYLOAD}")
     };
-    if forms::FILE_BYTES_MAX < body.size_hint().lower() {
+    if HASHED_BYTES_MAX < body.size_hint().lower() {
         return Err(too_large());
     }
     let (mut reader, mut all) = (Reader::new(std::mem::take(body)), Vec::new());
     let mut hash = digest::Context::new(&digest::SHA256);
     while let Some(part) = reader.next().await? {
-        if forms::FILE_BYTES_MAX < (all.len() + part.len()) as u64 {
+        if HASHED_BYTES_MAX < (all.len() + part.len()) as u64 {
             return Err(too_large());
         }
         hash.update(&part);

@@ -17,7 +17,7 @@ use crate::archive::{self, Entry, Kind};
 use crate::checksums::ExpectedChecksums;
 use crate::options;
 use crate::properties::Properties;
-use crate::receive::{IncomingBody, Received, Stored};
+use crate::receive::{IncomingBody, Reader, Received, Stored};
 use clients::fair_slots::FairSlots;
 use futures_util::future::join_all;
 use hyper::header::{HeaderName, HeaderValue};
@@ -210,8 +210,9 @@ impl<'r> Snowball<'r> {
         while let Some(entry) = entries.recv().await {
             let entry = entry?;
             let Some(object) = self.tolerate(&entry.path, self.object_of(&entry).await)? else { continue };
-            let (body, bytes, wanted) = (Some(entry.body), Some(entry.bytes as i64), ExpectedChecksums::default());
-            let incoming = IncomingBody { body, bytes, wanted, trailers: None, announced: None };
+            let (reader, bytes, wanted) =
+                (Reader::of(Some(entry.body)), Some(entry.bytes as i64), ExpectedChecksums::default());
+            let incoming = IncomingBody { reader, bytes, wanted, trailers: None, announced: None };
             let received = incoming.receive(self.api, true).await?;
             if matches!(received.stored, Stored::Small(_)) {
                 if batch.iter().any(|(other, _): &(Object, _)| other.key == object.key) {

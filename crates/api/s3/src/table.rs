@@ -1,11 +1,15 @@
 //! The handler of each S3 operation. Each also needs a row in `options.rs`. All other operations get status 501.
+//!
+//! After its handler, a row names the fields of the input that have keys or a prefix.
 
 use crate::api::Api;
 use crate::query::Query;
+use crate::slashes::Slashed;
 use crate::{
     buckets, copy, cors, forms, lifecycle, listing, locks, notifications, objects, policy, remove, unset, uploads,
     versions, withheld, xml_body,
 };
+use config::SettingId;
 use s3s::{S3, S3Request, S3Response, S3Result, dto};
 use std::sync::Arc;
 
@@ -13,11 +17,14 @@ use std::sync::Arc;
 pub struct Table(pub Arc<Api>);
 
 macro_rules! table {
-    ($($name:ident: $input:ident -> $output:ident = $handler:path;)*) => {
+    ($($name:ident: $input:ident -> $output:ident = $handler:path $(, $slashed:ident)*;)*) => {
         #[async_trait::async_trait]
         impl S3 for Table {
             $(async fn $name(&self, mut request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
                 withheld::restore(&mut request);
+                $(if self.0.server.settings.number(const { SettingId::of("s3-strip-leading-slash") }) != 0 {
+                    request.input.$slashed.strip_slashes();
+                })*
                 let result = async {
                     xml_body::check(&request, &Query::of(&request.uri)?)?;
                     $handler(&self.0, request).await
@@ -29,19 +36,19 @@ macro_rules! table {
 }
 
 table! {
-    abort_multipart_upload: AbortMultipartUploadInput -> AbortMultipartUploadOutput = uploads::abort;
-    complete_multipart_upload: CompleteMultipartUploadInput -> CompleteMultipartUploadOutput = uploads::complete;
-    copy_object: CopyObjectInput -> CopyObjectOutput = copy::object;
+    abort_multipart_upload: AbortMultipartUploadInput -> AbortMultipartUploadOutput = uploads::abort, key;
+    complete_multipart_upload: CompleteMultipartUploadInput -> CompleteMultipartUploadOutput = uploads::complete, key;
+    copy_object: CopyObjectInput -> CopyObjectOutput = copy::object, key, copy_source;
     create_bucket: CreateBucketInput -> CreateBucketOutput = buckets::create;
-    create_multipart_upload: CreateMultipartUploadInput -> CreateMultipartUploadOutput = uploads::create;
+    create_multipart_upload: CreateMultipartUploadInput -> CreateMultipartUploadOutput = uploads::create, key;
     delete_bucket: DeleteBucketInput -> DeleteBucketOutput = buckets::delete;
     delete_bucket_cors: DeleteBucketCorsInput -> DeleteBucketCorsOutput = cors::delete;
     delete_bucket_lifecycle: DeleteBucketLifecycleInput -> DeleteBucketLifecycleOutput = lifecycle::delete;
     delete_bucket_policy: DeleteBucketPolicyInput -> DeleteBucketPolicyOutput = policy::delete;
     delete_bucket_tagging: DeleteBucketTaggingInput -> DeleteBucketTaggingOutput = buckets::delete_tags;
-    delete_object: DeleteObjectInput -> DeleteObjectOutput = remove::delete_object;
-    delete_object_tagging: DeleteObjectTaggingInput -> DeleteObjectTaggingOutput = buckets::delete_object_tags;
-    delete_objects: DeleteObjectsInput -> DeleteObjectsOutput = remove::delete_objects;
+    delete_object: DeleteObjectInput -> DeleteObjectOutput = remove::delete_object, key;
+    delete_object_tagging: DeleteObjectTaggingInput -> DeleteObjectTaggingOutput = buckets::delete_object_tags, key;
+    delete_objects: DeleteObjectsInput -> DeleteObjectsOutput = remove::delete_objects, delete;
     get_bucket_accelerate_configuration: GetBucketAccelerateConfigurationInput -> GetBucketAccelerateConfigurationOutput = unset::acceleration;
     get_bucket_acl: GetBucketAclInput -> GetBucketAclOutput = buckets::acl;
     get_bucket_cors: GetBucketCorsInput -> GetBucketCorsOutput = cors::get;
@@ -57,21 +64,21 @@ table! {
     get_bucket_tagging: GetBucketTaggingInput -> GetBucketTaggingOutput = buckets::tags;
     get_bucket_versioning: GetBucketVersioningInput -> GetBucketVersioningOutput = versions::get;
     get_bucket_website: GetBucketWebsiteInput -> GetBucketWebsiteOutput = unset::website;
-    get_object: GetObjectInput -> GetObjectOutput = objects::get;
-    get_object_acl: GetObjectAclInput -> GetObjectAclOutput = buckets::object_acl;
-    get_object_attributes: GetObjectAttributesInput -> GetObjectAttributesOutput = objects::attributes;
-    get_object_legal_hold: GetObjectLegalHoldInput -> GetObjectLegalHoldOutput = locks::hold;
+    get_object: GetObjectInput -> GetObjectOutput = objects::get, key;
+    get_object_acl: GetObjectAclInput -> GetObjectAclOutput = buckets::object_acl, key;
+    get_object_attributes: GetObjectAttributesInput -> GetObjectAttributesOutput = objects::attributes, key;
+    get_object_legal_hold: GetObjectLegalHoldInput -> GetObjectLegalHoldOutput = locks::hold, key;
     get_object_lock_configuration: GetObjectLockConfigurationInput -> GetObjectLockConfigurationOutput = locks::configuration;
-    get_object_retention: GetObjectRetentionInput -> GetObjectRetentionOutput = locks::retention;
-    get_object_tagging: GetObjectTaggingInput -> GetObjectTaggingOutput = buckets::object_tags;
+    get_object_retention: GetObjectRetentionInput -> GetObjectRetentionOutput = locks::retention, key;
+    get_object_tagging: GetObjectTaggingInput -> GetObjectTaggingOutput = buckets::object_tags, key;
     head_bucket: HeadBucketInput -> HeadBucketOutput = buckets::head;
-    head_object: HeadObjectInput -> HeadObjectOutput = objects::head;
+    head_object: HeadObjectInput -> HeadObjectOutput = objects::head, key;
     list_buckets: ListBucketsInput -> ListBucketsOutput = buckets::list;
-    list_multipart_uploads: ListMultipartUploadsInput -> ListMultipartUploadsOutput = uploads::list;
-    list_object_versions: ListObjectVersionsInput -> ListObjectVersionsOutput = versions::list;
-    list_objects: ListObjectsInput -> ListObjectsOutput = listing::list_objects;
-    list_objects_v2: ListObjectsV2Input -> ListObjectsV2Output = listing::list_objects_v2;
-    list_parts: ListPartsInput -> ListPartsOutput = uploads::list_parts;
+    list_multipart_uploads: ListMultipartUploadsInput -> ListMultipartUploadsOutput = uploads::list, prefix;
+    list_object_versions: ListObjectVersionsInput -> ListObjectVersionsOutput = versions::list, prefix;
+    list_objects: ListObjectsInput -> ListObjectsOutput = listing::list_objects, prefix;
+    list_objects_v2: ListObjectsV2Input -> ListObjectsV2Output = listing::list_objects_v2, prefix;
+    list_parts: ListPartsInput -> ListPartsOutput = uploads::list_parts, key;
     put_bucket_acl: PutBucketAclInput -> PutBucketAclOutput = buckets::put_acl;
     put_bucket_cors: PutBucketCorsInput -> PutBucketCorsOutput = cors::put;
     put_bucket_lifecycle_configuration: PutBucketLifecycleConfigurationInput -> PutBucketLifecycleConfigurationOutput = lifecycle::put;
@@ -79,12 +86,12 @@ table! {
     put_bucket_policy: PutBucketPolicyInput -> PutBucketPolicyOutput = policy::put;
     put_bucket_tagging: PutBucketTaggingInput -> PutBucketTaggingOutput = buckets::put_tags;
     put_bucket_versioning: PutBucketVersioningInput -> PutBucketVersioningOutput = versions::put;
-    put_object: PutObjectInput -> PutObjectOutput = forms::put;
-    put_object_acl: PutObjectAclInput -> PutObjectAclOutput = buckets::put_object_acl;
-    put_object_legal_hold: PutObjectLegalHoldInput -> PutObjectLegalHoldOutput = locks::put_hold;
+    put_object: PutObjectInput -> PutObjectOutput = forms::put, key;
+    put_object_acl: PutObjectAclInput -> PutObjectAclOutput = buckets::put_object_acl, key;
+    put_object_legal_hold: PutObjectLegalHoldInput -> PutObjectLegalHoldOutput = locks::put_hold, key;
     put_object_lock_configuration: PutObjectLockConfigurationInput -> PutObjectLockConfigurationOutput = locks::put_configuration;
-    put_object_retention: PutObjectRetentionInput -> PutObjectRetentionOutput = locks::put_retention;
-    put_object_tagging: PutObjectTaggingInput -> PutObjectTaggingOutput = buckets::put_object_tags;
-    upload_part: UploadPartInput -> UploadPartOutput = uploads::part;
-    upload_part_copy: UploadPartCopyInput -> UploadPartCopyOutput = copy::part;
+    put_object_retention: PutObjectRetentionInput -> PutObjectRetentionOutput = locks::put_retention, key;
+    put_object_tagging: PutObjectTaggingInput -> PutObjectTaggingOutput = buckets::put_object_tags, key;
+    upload_part: UploadPartInput -> UploadPartOutput = uploads::part, key;
+    upload_part_copy: UploadPartCopyInput -> UploadPartCopyOutput = copy::part, key, copy_source;
 }

@@ -15,7 +15,7 @@ use crate::errors::WithDetail;
 use crate::listing::{Encoding, count_of, delimiter, owner_named, text};
 use crate::objects::{NamingError, checksum_type, put_conditions, set_checksum, strong_etag, timestamp};
 use crate::properties::{checksum_of, properties};
-use crate::receive::{IncomingBody, Stored, algorithm_of_trailer, expected_checksums, requested_algorithm};
+use crate::receive::{IncomingBody, Reader, Stored, algorithm_of_trailer, expected_checksums, requested_algorithm};
 use crate::versions::Target;
 use crate::workarounds::echoed;
 use s3s::dto::{
@@ -112,8 +112,8 @@ pub async fn part(api: &Api, request: S3Request<UploadPartInput>) -> S3Result<S3
     if algorithm.is_some() && algorithm != wanted.algorithm {
         return Err(s3_error!(InvalidRequest, "the upload was created with another checksum algorithm"));
     }
-    let (bytes, body) = (input.content_length, input.body);
-    let incoming = IncomingBody { wanted, bytes, body, trailers: trailing_headers, announced };
+    let (bytes, reader) = (input.content_length, Reader::of(input.body));
+    let incoming = IncomingBody { wanted, bytes, reader, trailers: trailing_headers, announced };
     let received = incoming.receive(api, false).await?;
     let Stored::Files(files) = received.stored else { unreachable!("a part is a file") };
     let (sum, part) = (received.sum.clone(), Part { files, md5: received.md5, sum: received.sum });

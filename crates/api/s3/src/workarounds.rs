@@ -4,7 +4,7 @@
 //! - GetObjectAttributes writes the ETag without quotes, unlike all other responses.
 //! - The location of a form's object is a URL.
 //! - A name that a response only repeats has no characters that XML forbids.
-//! - Versions and delete markers are listed in one order.
+//! - Versions and delete markers are listed in one order, and objects with their metadata.
 
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, DATE, HeaderValue};
 use hyper::http::request::Parts;

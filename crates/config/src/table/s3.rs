@@ -26,6 +26,15 @@ pub(super) const SETTINGS: &[Setting] = &[
         ..SECURITY
     },
     Setting {
+        name: "s3-strip-leading-slash",
+        kind: Kind::Flag,
+        default: "no",
+        reload: Shared,
+        group: Network,
+        summary: "The S3 API removes the slashes at the beginning of keys and prefixes, as MinIO does",
+        ..SECURITY
+    },
+    Setting {
         name: "s3-tls-port",
         kind: Kind::Integer { min: 0, max: PORT_MAX },
         default: "0",
