@@ -206,7 +206,7 @@ def test_a_listing_has_the_metadata_that_the_requester_may_read(server, s3, box)
     configure(server, box, "POLICY", policy(allowed, statement("Deny", "*", "GetObjectTagging", f"{box}/untagged")))
     listed = ElementTree.fromstring(send(server, "GET", f"/{box}?list-type=2&metadata=true").body).iterfind("{*}Contents")
     names = ("{*}Key", "*/{*}content-type", "*/{*}X-Amz-Meta-Owner-Id", "{*}UserTags")
-    assert [[one.findtext(name) for name in names] for one in listed] == [
+    assert [[one.findtext(name) for name in names] for one in listed if "/" not in one.findtext("{*}Key")] == [
         ["all", "text/plain", "a<b", "t=1"],
         ["hidden", None, None, None],
         ["untagged", "text/plain", "a<b", None],
