@@ -191,3 +191,20 @@ def test_a_read_returns_tags_only_to_a_client_that_asks_and_may(source):
     only_tags = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObjectTagging", "Resource": "arn:aws:s3:::box/*"}
     source.client().put_bucket_policy(Bucket="box", Policy=json.dumps({"Statement": [only_tags]}))
     assert send(source, "GET", "/box/small", headers=asks).status == 403
+
+
+@needs_mc
+def test_mc_and_rclone_use_versions_and_locks(server):
+    address = f"http://127.0.0.1:{server.s3_port}"
+    manual = "".join(re.findall(r"```sh\n(.*?)```", (ROOT / "docs/versioning.md").read_text(), re.DOTALL))
+    setup = f"mc alias set larder {address} {KEY} {SECRET}; mc mb larder/photos; echo one > cat.jpg\n"
+    shell(server, setup + manual.replace("mc legalhold set", "mc cp cat.jpg larder/backups/2026.tar; mc legalhold set"))
+    assert contents(server.client(), "photos") == {"cat.jpg": b"one\n"}
+    shell(server, "mc rm --force --versions --bypass larder/backups/2026.tar", status=1)
+    assert "COMPLIANCE" in shell(server, "mc retention info larder/backups/2026.tar")
+    shell(server, "echo two > cat.jpg; mc cp cat.jpg larder/photos/; mc cp cat.jpg larder/photos/dog.jpg")
+    shell(server, "mc rm --force --recursive larder/photos; mc undo --force --recursive larder/photos")
+    assert contents(server.client(), "photos") == {"cat.jpg": b"two\n", "dog.jpg": b"two\n"}
+    shell(server, f"rclone config create larder s3 provider=Minio endpoint={address} access_key_id={KEY} secret_access_key={SECRET}")
+    assert sorted(shell(server, "rclone --s3-versions cat larder:photos --include 'cat*'").split()) == ["one", "two"]
+    shell(server, "mc rb --force larder/photos")
