@@ -82,7 +82,7 @@ async function files(element, bucket, prefix, name, signal) {
     h("div", { class: "panes" },
       h("section", { class: "list drop" }, h("nav", { class: "trail", "aria-label": "Folder" }, h("a", { href: "#/blobs" }, "All buckets"), h("a", { class: "data", href: here }, show(bucket)),
         folders.map((folder, index) => h("a", { class: "data", href: `${here}/${pathOf(folder)}` }, show(withoutPrefix(folder, folders[index - 1] ?? ""))))), find,
-        hasHistory && h("label", {}, deleted, " Show deleted files"), uploads, found),
+        hasHistory && h("div", { class: "checks" }, h("label", {}, deleted, "Show deleted files")), uploads, found),
       detail));
 
   async function dropBucket() {
