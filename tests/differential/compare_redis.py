@@ -272,6 +272,11 @@ def add_entry(it: Episode, words: list) -> bool:
     """XADD with an id of the server's choice: Redis is given the one that Larder chose."""
     if b"*" not in words[2:]:
         return False
+    if {b"IDMP", b"IDMPAUTO"} & {word.upper() for word in words[2:]}:
+        # These refuse a given id. After an entry in the far future, both servers choose the same one.
+        future = [b"XADD", words[1], b"4000000000000-*", b"f", b"v"]
+        it._compare([future], [it.larder.call(*future)], [it.redis.call(*future)])
+        return False
     at = words.index(b"*", 2)
     entry = it.larder.call(*words)
     chosen = [*words[:at], entry, *words[at + 1 :]] if isinstance(entry, bytes) else words

@@ -7,13 +7,16 @@ import contextlib
 import re
 
 import pytest
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 from pika.exceptions import AMQPError
 
 from tests.harness import Closed, Http, Refused, encode, wait_until
 from tests.harness.broker import open_channel
 from tests.harness.confined import HAS_NAMESPACES, memory_parts
 from tests.harness.s3_server import s3_client
-from tests.harness.tenants import CAP_BYTES, SECRET, VALUE, form, shared_server
+from tests.harness.tenants import CAP_BYTES, SECRET, VALUE, shared_server
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")]
 
@@ -62,11 +65,12 @@ def amqp(act):
     return send
 
 
-def post_form(server, size):
-    fields = s3_client(server.s3_port, "greedy", SECRET).generate_presigned_post("greedy", "form")["fields"]
+def put_xml(server, size):
+    request = AWSRequest("PUT", f"http://127.0.0.1:{server.s3_port}/greedy?tagging", data=b"<Tagging><TagSet/></Tagging>".ljust(size))
+    S3SigV4Auth(Credentials("greedy", SECRET), "s3", "us-east-1").add_auth(request)
     client = Http(server.s3_port)
     with contextlib.suppress(ConnectionError):
-        client.connection.request("POST", "/greedy", form(fields, bytes(size)), {"Content-Type": "multipart/form-data; boundary=x"})
+        client.connection.request("PUT", "/greedy?tagging", request.data, dict(request.headers))
     return client.connection.getresponse().read().decode() or None
 
 
@@ -164,7 +168,7 @@ ROWS = {
     "HTTP arguments": (CLIENTS, http("POST", "/v1/command", lambda n: ["EXISTS", *[0] * n]), 210_000, 230_000, NO_MEMORY),
     "HTTP reply": (CLIENTS, http("POST", "/v1/command", lambda n: [*mget(n)]), 39, 40, f"^507.*{NO_MEMORY}"),
     "HTTP commands": ((), http("POST", "/v1/pipeline", lambda n: [["PING"]] * n), 100_000, 100_001, "^400.*at most"),
-    "S3 form": (CLIENTS, post_form, 11_900_000, 12_100_000, "SlowDown.*maxmemory-clients"),
+    "S3 XML": (CLIENTS, put_xml, 3_900_000, 4_100_000, "SlowDown.*maxmemory-clients"),
     "AMQP message": (CLIENTS, amqp(lambda channel, n: channel.basic_publish("", "q", bytes(n))), 5_900_000, 6_500_000, "506"),
     "AMQP topology": ((), amqp(bind), TOPOLOGY_BYTES - MB // 2, TOPOLOGY_BYTES + MB // 2, "AMQP topology is full"),
 }
