@@ -22,7 +22,9 @@ fn start_of(call: &mut Call<'_>, bucket: &[u8], page: &Page<'_>) -> Result<Posit
     let Some((name, id)) = page.after_version() else { return Ok(Position::before(page.start())) };
     let number = match VersionId::parse(id).ok_or(Error::text("ERR invalid version"))? {
         VersionId::Number(number) => number,
-        null => history::find(&mut call.tx, bucket, name, null)?.map_or(0, |record| record.version.number),
+        null @ VersionId::Null => {
+            history::find(&mut call.tx, bucket, name, null)?.map_or(0, |record| record.version.number)
+        }
     };
     Ok(Position::after(name, number))
 }
