@@ -203,6 +203,34 @@ def test_a_script_may_use_the_time_and_random_numbers_for_keys_and_members(shard
         assert client.call("SMISMEMBER", large, *names) == [1] * 10
 
 
+@pytest.mark.parametrize("padding", [1, 3000], ids=["copied", "remote"])
+def test_the_time_of_a_script_is_not_before_a_write_that_it_sees(sharded, padding):
+    large, other, undeclared, _ = fresh_keys(sharded, f"elapsed{padding}")
+    now = "local time = redis.call('TIME') local now = time[1] * 1000000 + time[2] "
+    stamp = now + "redis.call('HSET', KEYS[1], 'at', string.format('%d', now))"
+    elapsed = now + """
+        redis.call('HSET', KEYS[1], 'at', string.format('%d', now))
+        local name = redis.call('HGET', KEYS[1], 'next')
+        return {now, now - (redis.call('HGET', name or '', 'at') or 0), redis.call('INCR', KEYS[2])}"""
+    replies = []
+
+    def work(index):
+        with sharded.nodes[index].connect() as client:
+            while len(replies) < 50:
+                if index == 0:
+                    replies.append(client.call("EVAL", elapsed, 2, large, other))
+                else:
+                    client.call("EVAL", stamp, 1, undeclared)
+
+    with sharded.nodes[0].connect() as client:
+        client.call("HSET", large, "next", undeclared, *elements(3000))
+        client.call("HSET", undeclared, "at", 0, *elements(2 * padding))
+        run_threads(lambda: work(0), lambda: work(1))
+        assert min(difference for _, difference, _ in replies) >= 0
+        assert [count for _, _, count in replies] == list(range(1, 51))
+        assert int(client.call("HGET", large, "at")) == replies[-1][0]
+
+
 def test_a_key_that_expires_during_the_runs_keeps_its_deadline(sharded):
     large, other, *_ = fresh_keys(sharded, "expiry")
     # Each run takes a while, and the last one follows a new lock in the shard of the large key.

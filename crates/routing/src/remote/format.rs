@@ -4,7 +4,7 @@
 //! fetch      key*                                    | time allowance room result_max shard_count request*
 //! request    key kept_bytes effects commands
 //! fetched    refusal names copies                    | (key results)*
-//! rerun      (refusal names copies)*                 | time_us seed shown_count (key results)*
+//! rerun      (refusal names copies)*                 | time_us seed is_outdated:u8 shown_count (key results)*
 //! command    context:u8 count name argument*
 //! result     command base_bytes limit:u8 reply changes taken_count grown_bytes
 //! ```
@@ -67,6 +67,8 @@ pub struct Rerun<'r> {
     pub known: Fetched<'r>,
     /// `None` without the feature `wide-transactions`.
     pub draws: Option<Draws>,
+    /// Whether a key may have been written after the time of the draws.
+    pub is_time_outdated: bool,
     /// How many commands the earlier runs have shown to monitors and statistics.
     pub shown_count: u64,
 }
@@ -186,6 +188,7 @@ impl<'r> Rerun<'r> {
         if let Some(draws) = self.draws {
             put_varint_signed(&mut out, draws.time_us);
             put_varint(&mut out, draws.seed);
+            out.push(self.is_time_outdated.into());
             put_varint(&mut out, self.shown_count);
             put_results(&self.known.results, &mut out);
         }
@@ -195,9 +198,11 @@ impl<'r> Rerun<'r> {
     /// Reads what [`Rerun::encode`] returned.
     pub fn decode(payload: &'r [u8], is_wide: bool) -> Result<Rerun<'r>, Truncated> {
         let (copies, rest) = split(payload, is_wide)?;
-        let mut rerun = Rerun { known: Fetched { copies, results: Vec::new() }, draws: None, shown_count: 0 };
+        let known = Fetched { copies, results: Vec::new() };
+        let mut rerun = Rerun { known, draws: None, is_time_outdated: false, shown_count: 0 };
         if let Some(mut reader) = rest {
             rerun.draws = Some(Draws { time_us: reader.varint_signed()?, seed: reader.varint()? });
+            rerun.is_time_outdated = reader.u8()? != 0;
             rerun.shown_count = reader.varint()?;
             rerun.known.results = read_results(reader.rest())?;
         }

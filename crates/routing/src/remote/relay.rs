@@ -6,7 +6,7 @@
 //! Invariant: each run gets further than the last one before its first guess, unless the script depends on more than its
 //! [draws](engine::across::Draws).
 
-use super::format::{CommandResult, Fetch, KeyRequest};
+use super::format::{CommandResult, Fetch, KeyRequest, Rerun};
 use super::parts::run_in_parts;
 use super::shard::malformed;
 use crate::step::Changes;
@@ -33,6 +33,8 @@ pub struct Relay<'r> {
     copied: BTreeSet<&'r [u8]>,
     /// Whether a key may stay remote.
     is_wide: bool,
+    /// Whether a command that reveals the time must wait for a run with a later one.
+    is_time_outdated: bool,
     remote: RefCell<BTreeMap<Vec<u8>, RemoteKey<'r>>>,
     /// The keys that must be copied.
     missing: RefCell<BTreeSet<Vec<u8>>>,
@@ -108,6 +110,10 @@ fn guess(call: &mut Call<'_>, resolved: &Resolved) -> Result<Flow, Error> {
     })
 }
 
+fn reveals_time(resolved: &Resolved) -> bool {
+    matches!(resolved.spec.name, "time" | "ttl" | "pttl" | "httl" | "hpttl")
+}
+
 fn may_compare_version(resolved: &Resolved, args: &Args<'_>) -> bool {
     resolved.spec.name == "delifver"
         || (resolved.spec.syntax.contains("IFVER") && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"IFVER")))
@@ -133,12 +139,14 @@ pub(super) fn conclude(call: &mut Call<'_>, reply: &[u8], limit: Option<engine::
 }
 
 impl<'r> Relay<'r> {
-    /// Begins a run with the names of the copied keys, and the results for the remote ones.
-    pub fn new(copied: BTreeSet<&'r [u8]>, results: &[(&[u8], &'r [u8])], is_wide: bool) -> Relay<'r> {
-        let remote = results.iter().map(|(key, results)| (key.to_vec(), RemoteKey { results, ..RemoteKey::default() }));
+    /// Begins a run with the names of the copied keys.
+    pub fn new(copied: BTreeSet<&'r [u8]>, rerun: &Rerun<'r>) -> Relay<'r> {
+        let results = rerun.known.results.iter();
+        let remote = results.map(|(key, results)| (key.to_vec(), RemoteKey { results, ..RemoteKey::default() }));
         Relay {
             copied,
-            is_wide,
+            is_wide: rerun.draws.is_some(),
+            is_time_outdated: rerun.is_time_outdated,
             remote: RefCell::new(remote.collect()),
             missing: RefCell::default(),
             writes: RefCell::default(),
@@ -147,7 +155,7 @@ impl<'r> Relay<'r> {
         }
     }
 
-    /// Whether the run has taken a key for absent, so that it must be repeated.
+    /// Whether the run has taken a key for absent or read an outdated time, so that it must be repeated.
     pub fn has_guessed(&self) -> bool {
         self.has_guessed.get()
     }
@@ -155,6 +163,9 @@ impl<'r> Relay<'r> {
     /// Runs the command in `call.args`, unless it is to run on the scratch keyspace.
     pub fn run(&self, call: &mut Call<'_>, resolved: Resolved) -> Option<Result<Flow, Error>> {
         self.follow_rollback(call.tx.changed_bytes());
+        if self.is_time_outdated && reveals_time(&resolved) {
+            self.has_guessed.set(true);
+        }
         let (args, spec) = (call.args, resolved.spec);
         let mut keys = keys_of(&resolved, &args);
         keys.retain(|key| spec.scope != Scope::Script && !self.copied.contains(key));
@@ -214,7 +225,7 @@ impl<'r> Relay<'r> {
         conclude(call, result.reply, result.limit)
     }
 
-    /// Ends a run that has guessed. Returns an encoded [`Fetch`] for what it has lacked.
+    /// Ends a run that has guessed. Returns an encoded [`Fetch`] for what it has lacked, without keys if that is only the time.
     pub fn encode_fetch(&self) -> Vec<u8> {
         let (missing, remote) = (self.missing.borrow(), self.remote.borrow());
         let open = remote.iter().filter(|(name, key)| key.is_open && !missing.contains(*name));

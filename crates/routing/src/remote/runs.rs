@@ -2,8 +2,11 @@
 //!
 //! If each command of a script depends on the last reply, each takes a run, and each run repeats the earlier commands. So a key is
 //! copied once the runs have cost as much as its copy would. That limits the cost to a small multiple of that of the better way.
+//!
+//! Invariant: if the last run reads the time, each value that it uses was locked before that time was drawn.
 
 use super::format::{Fetch, Fetched, Rerun};
+use base::slot::slot_of;
 use base::{TimeMs, Truncated};
 use engine::across::Draws;
 use engine::{Error, Limit, refuse};
@@ -41,6 +44,10 @@ pub struct Runs {
     asked: BTreeMap<Vec<u8>, Vec<u8>>,
     copy_bytes_max: u64,
     draws: Option<Draws>,
+    /// The slots that were locked after the time was drawn.
+    late_slots: BTreeSet<u16>,
+    /// Whether a key of those slots exists, which may have been written after that time.
+    is_time_outdated: bool,
     shown_count: u64,
     run_count: u64,
     /// What the runs have cost, by their payloads and by their time.
@@ -59,10 +66,24 @@ impl Runs {
         RESULTS_BYTES_MIN.max(2 * self.copy_bytes_max).saturating_sub(bytes as u64)
     }
 
-    /// Lets the next runs see another time, unless a result depends on the present one.
-    pub fn redraw_if_possible(&mut self, draws: Draws) {
-        if self.is_wide && self.results.values().all(Vec::is_empty) {
+    /// Notes that the present fetch locks a further slot.
+    pub fn note_lock(&mut self, slot: u16) {
+        self.late_slots.insert(slot);
+    }
+
+    /// Notes that the last fetch has copied a key that exists.
+    pub fn note_copy(&mut self) {
+        self.is_time_outdated |= !self.late_slots.is_empty();
+    }
+
+    /// Replaces a missing or outdated time, unless a result depends on it. Absent keys outdate no time, because a script that names a
+    /// key after the time would never end.
+    pub fn redraw_if_due(&mut self, draws: Draws) {
+        let is_due = self.draws.is_none() || self.is_time_outdated;
+        if self.is_wide && is_due && self.results.values().all(Vec::is_empty) {
             self.draws = Some(Draws { seed: self.draws.unwrap_or(draws).seed, ..draws });
+            self.late_slots.clear();
+            self.is_time_outdated = false;
         }
     }
 
@@ -70,7 +91,8 @@ impl Runs {
     pub fn begin(&mut self) -> Vec<u8> {
         let results = self.results.iter().map(|(key, results)| (&key[..], &results[..])).collect();
         let known = Fetched { copies: &self.copies, results };
-        let payload = Rerun { known, draws: self.draws, shown_count: self.shown_count }.encode();
+        let Runs { draws, is_time_outdated, shown_count, .. } = *self;
+        let payload = Rerun { known, draws, is_time_outdated, shown_count }.encode();
         self.spent_bytes += payload.len() as u64 + self.run_count * REPETITION_BYTES;
         self.run_count += 1;
         payload
@@ -93,6 +115,10 @@ impl Runs {
                  same hash tag, or use a detached database",
                 self.run_count
             ));
+        }
+        if lacked.keys().next().is_none() {
+            // The run has lacked only a new time, on which all results depend.
+            self.results.values_mut().for_each(Vec::clear);
         }
         for key in &lacked.copied {
             self.results.remove(*key);
@@ -155,6 +181,7 @@ impl Runs {
                 let mut results = asked.remove(key).unwrap_or_default();
                 results.extend_from_slice(added);
                 self.results.insert(key.to_vec(), results);
+                self.is_time_outdated |= self.late_slots.contains(&slot_of(key));
             }
         }
         Ok(())

@@ -76,15 +76,15 @@ pub(super) fn compute(
     keyspace.set_interests(server.node.keyspace.interests());
     keyspace.set_stream_limits(server.node.keyspace.stream_limits());
     keyspace.set_keeps_expired(executor.session.is_primary);
-    let Rerun { known, draws, shown_count } = Rerun::decode(payload, executor.session.may_stray)?;
-    let (parts, mut copied, mut refuse_growth) = (read_strings(known.copies)?, BTreeSet::new(), None);
+    let rerun @ Rerun { draws, shown_count, .. } = Rerun::decode(payload, executor.session.may_stray)?;
+    let (parts, mut copied, mut refuse_growth) = (read_strings(rerun.known.copies)?, BTreeSet::new(), None);
     for [refusal, names, _] in parts.as_chunks().0 {
         refuse_growth = Shortage::of_reply(refusal).or(refuse_growth);
         copied.extend(read_strings(names)?);
     }
     let observer = KeyObserver {
         inner: NestedObserver { server, client: &executor.client, timer: Cell::new(server.statistics.timer()) },
-        relay: Relay::new(copied, &known.results, draws.is_some()),
+        relay: Relay::new(copied, &rerun),
         ran_count: Cell::new(0),
         shown_count,
         blind_ticks: Cell::new(0),

@@ -129,6 +129,7 @@ impl Attempt<'_> {
             let slots = further.entry(self.map.locate(self.db, slot)).or_default();
             if script_slots.as_mut().is_some_and(|locked| locked.insert(slot)) {
                 slots.add_slot(slot);
+                runs.note_lock(slot);
             }
         }
         let copied_bytes = self.copied_bytes;
@@ -139,7 +140,7 @@ impl Attempt<'_> {
         }
         self.take_fetched(runs)?;
         if copied_bytes < self.copied_bytes {
-            runs.redraw_if_possible(self.draw());
+            runs.note_copy();
         }
         Ok(())
     }
@@ -154,8 +155,8 @@ impl Attempt<'_> {
     ) -> Result<Vec<Option<Vec<u8>>>, Failed> {
         let first = self.first_key_shard();
         self.take_fetched(runs)?;
-        runs.redraw_if_possible(self.draw());
         loop {
+            runs.redraw_if_due(self.draw());
             let begun = tokio::time::Instant::now();
             let mut places = Vec::new();
             for command @ (resolved, args) in commands {
