@@ -170,10 +170,12 @@ def test_a_large_filter_replaces_a_key_of_another_type(server, primary):
     assert server.call("PEXPIRETIME", "k") == FAR
 
 
-def test_a_new_stream_gets_the_window_of_the_primary(server, primary):
-    server.call("XADD", "s", "1-1", "f", "v")
-    server.call("XCFGSET", "s", "IDMP-MAXSIZE", 777)
-    commands = stream("XADD s IDMP p 1 1-1 f v")
+@pytest.mark.parametrize("count", [0, 2000])
+def test_the_first_producer_of_a_stream_gets_the_window_of_the_primary(server, primary, count):
+    earlier = [f"XADD s 0-{number + 1} f v" for number in range(count)]
+    with server.connect() as client:
+        client.pipeline([line.split() for line in [*earlier, "XADD s 1-1 f v", "XCFGSET s IDMP-MAXSIZE 777"]])
+    commands = stream("; ".join([*earlier, "XADD s IDMP p 1 1-1 f v"]))
     primary.offset, primary.values = len(commands), {(0, b"s"): (server.call("DUMP", "s"), -1)}
     server.call("FLUSHALL")
     link = follow(server, primary)
@@ -182,7 +184,7 @@ def test_a_new_stream_gets_the_window_of_the_primary(server, primary):
     link.sendall(later := stream("XADD s IDMP p 2 1-2 f v"))
     wait_for(server, stale_keys=0, offset=len(commands + later))
     info = server.call("XINFO", "STREAM", "s")
-    assert [info[info.index(name) + 1] for name in (b"length", b"idmp-maxsize")] == [2, 777]
+    assert [info[info.index(name) + 1] for name in (b"length", b"idmp-maxsize")] == [count + 2, 777]
 
 
 def test_a_fetched_value_of_an_unknown_type_stops_the_link_until_it_is_gone(server, primary):

@@ -22,8 +22,6 @@ const SECONDS_MAX: i64 = 86_400;
 const COUNT_MAX: i64 = 10_000;
 /// The old messages that a new one removes. More than one, so that a stream shrinks after a burst.
 const REMOVED_COUNT_MAX: usize = 8;
-/// A replica fetches a stream with up to this many entries to learn its window. A longer one takes the replica's settings.
-const FETCHED_COUNT_MAX: u64 = 1000;
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
@@ -106,8 +104,8 @@ fn hash_of(fields: Args<'_>) -> [u8; 16] {
 /// Until a cluster is upgraded, clients are refused, and a replica copies only the entries.
 fn is_enabled(call: &mut Call<'_>) -> Result<bool, Error> {
     const LATER: &str = "ERR idempotent producers are available after `larder cluster upgrade`";
-    let needs_window = |stream: &Stream| stream.producers().is_none() && stream.len() <= FETCHED_COUNT_MAX;
-    if call.session.is_exact && call.tx.stream(call.args.at(1))?.is_none_or(needs_window) {
+    // The window of the first producer comes from the primary's settings.
+    if call.session.is_exact && call.tx.stream(call.args.at(1))?.and_then(Stream::producers).is_none() {
         return Err(INEXACT);
     }
     let is_enabled = call.host.has_redis_8();

@@ -361,7 +361,9 @@ impl<'a> Applier<'a> {
             let position = StreamPosition { id: self.id.clone(), offset: self.applied.offset, db: self.applied.db };
             if let Err(error) = self.apply_rewritten(&transactions, position)? {
                 let keys = self.repair.marks.sample();
-                return Err(Stop::Failed(format!("one of the stale keys {keys} cannot be stored: {error}")));
+                return Err(Stop::Failed(format!(
+                    "one of the stale keys {keys} cannot be stored: {error}. A full sync can load larger values: run REPLICAOF with REPLACE"
+                )));
             }
             self.wants_ack = true;
             self.repair.finish(count)?;
