@@ -1,7 +1,7 @@
 """What autoscalers and frameworks read from the management API."""
 
 import pytest
-from pika.exceptions import NackError
+from pika.exceptions import ChannelClosedByBroker, NackError
 
 from tests.amqp.support import QUORUM, drain, manage, publish
 from tests.harness import wait_until
@@ -32,6 +32,16 @@ def test_a_message_that_a_full_queue_refuses_counts_as_published(broker, channel
     with pytest.raises(NackError):
         publish(channel, "q", 1)
     assert stats(broker)["publish"] == 2
+
+
+def test_the_messages_of_a_refused_transaction_count_as_published_once(broker, channel):
+    channel.queue_declare("q", arguments={"x-max-length": 2, "x-overflow": "reject-publish"})
+    transaction = channel.connection.channel()
+    transaction.tx_select()
+    publish(transaction, "q", 3)
+    with pytest.raises(ChannelClosedByBroker):
+        transaction.tx_commit()
+    assert stats(broker)["publish"] == 3
 
 
 @pytest.mark.long

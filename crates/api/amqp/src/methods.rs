@@ -7,8 +7,9 @@ use crate::consume::ConsumeOptions;
 use crate::failover::seats;
 use crate::failover::state::Loss;
 use crate::refusal::{MethodError, Refusal};
-use crate::store::needs_sync;
+use crate::store::{count_refused, needs_sync};
 use keyspace::queue::parse_id;
+use service::executor::{CallError, ErrorCode};
 use std::sync::Arc;
 use wire::amqp::{Method, Table};
 
@@ -190,7 +191,11 @@ impl AmqpConnection {
         if args.len() == 3 {
             return Ok(());
         }
-        self.write_allowed(&args).await?;
+        let written = self.write_allowed(&args).await;
+        if matches!(&written, Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen) {
+            count_refused(&self.vhost(), targets.iter().map(|(_, one)| one));
+        }
+        written?;
         self.awaits_sync |= needs_sync(&self.broker, targets.iter().map(|(_, one)| one));
         Ok(())
     }

@@ -47,6 +47,14 @@ pub fn needs_sync<'d>(broker: &Broker, mut targets: impl Iterator<Item = &'d Des
         && broker.server.settings.number(const { SettingId::of("amqp-sync-confirms") }) != 0
 }
 
+/// Counts a refused message as published to each queue. Autoscalers read that rate, so it must not fall when a queue is full.
+pub fn count_refused<'d>(vhost: &Vhost, targets: impl Iterator<Item = &'d Destination>) {
+    for one in targets {
+        let topology = vhost.topology.lock();
+        topology.queues.get(one.queue()).and_then(|queue| queue.flow.as_ref()).inspect(|flow| flow.count_refused());
+    }
+}
+
 impl Publication<'_> {
     /// Stores the message in each queue that has room, with a privileged `executor`. Returns whether all of them had room. If a
     /// queue is paused, none gets the message.
@@ -78,11 +86,7 @@ impl Publication<'_> {
         for one in open.iter().filter(|one| one.needs_after_publish()) {
             one.after_publish(broker, vhost, false).await;
         }
-        // Autoscalers read the rate of publishing, so it must not fall when a queue is full.
-        for one in &full {
-            let topology = vhost.topology.lock();
-            topology.queues.get(one.queue()).and_then(|queue| queue.flow.as_ref()).inspect(|flow| flow.count_refused());
-        }
+        count_refused(vhost, full.iter().copied());
         let message = QueuedMessage { id: b"", attempts: 0, envelope: self.envelope, body: self.body };
         for one in full.iter().filter(|one| one.policy().dead_letters_refused) {
             one.router(broker, vhost).copy_refused(&message, &mut Refusals::with_receipt(self.receipt_of(false))).await;
