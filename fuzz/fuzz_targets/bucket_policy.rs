@@ -14,19 +14,22 @@ mod blobs {
 
     pub mod policy {
         mod actions;
+        mod condition;
         mod decision;
         mod pattern;
         mod statement;
 
+        use condition::Peer;
         use decision::{Decision, Policy, Principal};
 
         pub fn check(text: &[u8], user: &[u8], operation: &str, args: &[&[u8]]) {
+            _ = Policy::parse_for_users(text);
             let Ok(policy) = Policy::parse(text) else { return };
             for statement in &policy.statements {
                 _ = statement.ensure_about(args.get(2).copied().unwrap_or_default());
             }
             let decide = |name, is_manager, is_successor, args: &[&[u8]], operation| {
-                policy.decide(Principal { name, is_manager, is_successor }, args, operation)
+                policy.decide(Principal { name, is_manager, is_successor, peer: Peer::default() }, args, operation)
             };
             if decide(None, false, false, args, operation) == Decision::Allow {
                 assert!(policy.is_public(), "only a public policy admits anonymous requests");

@@ -35,6 +35,7 @@ NAMES = [
     b"redis-8",
     b"amqp-permissions",
     b"blob-versions",
+    b"user-policies",
 ]
 
 

@@ -39,11 +39,12 @@ def send_signed(
     body: bytes = b"",
     headers: Headers | None = None,
     unsigned: Headers | None = None,
+    key: str = KEY,
 ) -> Reply:
     """Signs a request in its Authorization header, adds the `unsigned` headers, and sends it."""
     url = url_of(server, url) if url.startswith("/") else url
     request = AWSRequest(method, url, headers, data=body)
-    S3SigV4Auth(Credentials(KEY, SECRET), "s3", "us-east-1").add_auth(request)
+    S3SigV4Auth(Credentials(key, SECRET), "s3", "us-east-1").add_auth(request)
     return send(server, method, url, body, {**request.headers, **(unsigned or {})})
 
 

@@ -231,6 +231,11 @@ pub trait Host: UndoMemory + Send + Sync {
         true
     }
 
+    /// Whether the feature `user-policies` is enabled.
+    fn has_user_policies(&self) -> bool {
+        true
+    }
+
     /// Whether `json-dialect` is `redis`.
     fn has_redis_dialect(&self) -> bool {
         self.setting("json-dialect").is_some_and(|dialect| dialect == "redis")

@@ -174,8 +174,10 @@ pub struct Session {
     pub credit: Option<Arc<Credit>>,
     /// Set by the S3 API, which evaluates bucket policies itself.
     pub s3_request: Option<Box<S3Request>>,
-    /// The address of a client that is connected to another node, which sends its commands to shard 0.
-    pub caller_address: Option<Box<str>>,
+    /// `address:port` of the client. Use [`Session::client_ip`], because a guest has none here.
+    pub address: Option<Arc<str>>,
+    /// Whether the client has connected to a TLS port.
+    pub is_secure: bool,
     /// The share that a command for many shards is meant for.
     pub expected_share: Option<keyspace::Share>,
     /// Commands that take elements, jobs or entries only report whether they could. If so, they reply OK, or with the element
@@ -251,7 +253,8 @@ impl Session {
             receipts: None,
             credit: None,
             s3_request: None,
-            caller_address: None,
+            address: None,
+            is_secure: false,
             expected_share: None,
             probes: false,
             may_stray: false,
@@ -266,12 +269,23 @@ impl Session {
         !self.needs_password && users.default_is_open()
     }
 
+    /// The IP address of the client. `None` for a Unix socket, and for the server's own work.
+    pub fn client_ip(&self, host: &dyn crate::Host) -> Option<std::net::IpAddr> {
+        let address: std::net::SocketAddr = match &self.address {
+            Some(address) => address.parse().ok()?,
+            None => host.clients().view(self.id)?.address.parse().ok()?,
+        };
+        Some(address.ip())
+    }
+
     /// Restores the state of a new connection (RESET).
     pub fn reset(&mut self, users: &Users) {
         *self = Session {
             hops: self.hops,
             has_first_node: self.has_first_node,
             needs_password: self.needs_password,
+            address: self.address.take(),
+            is_secure: self.is_secure,
             is_authenticated: self.may_skip_login(users),
             written: self.written,
             revealed: self.revealed,

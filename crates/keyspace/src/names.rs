@@ -64,12 +64,12 @@ pub fn is_bucket_name(name: &[u8]) -> bool {
         && [name.first(), name.last()].into_iter().flatten().all(is_alphanumeric)
 }
 
-/// Whether this is a valid name of an access key: 3 to 128 letters, digits, `-` and `_`, with at least one uppercase
+/// Whether this is a valid name of an access key: 3 to 128 letters, digits and `-_.@+`, with at least one uppercase
 /// letter. So it never collides with a bucket name.
 pub fn is_access_key(name: &[u8]) -> bool {
     (3..=128).contains(&name.len())
         && name.iter().any(u8::is_ascii_uppercase)
-        && name.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+        && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@+".contains(byte))
 }
 
 /// A sorted list of names in a bucket.

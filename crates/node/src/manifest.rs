@@ -93,6 +93,8 @@ negotiated_features! {
     AMQP_PERMISSIONS = 28, "amqp-permissions";
     /// Buckets may have versioning and object lock, and so earlier versions, delete markers and locks.
     BLOB_VERSIONS = 29, "blob-versions";
+    /// Users may have policies for the S3 API. Policies may test the client's address and TLS. An access key may have `.`, `@` and `+`.
+    USER_POLICIES = 30, "user-policies";
 }
 
 const _: () = assert!(

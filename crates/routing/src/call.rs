@@ -53,6 +53,9 @@ const IS_PRIMARY: u64 = 1 << 30;
 /// The flag of [`Call::is_exact`]. It needs the feature `redis-8`.
 const IS_EXACT: u64 = 1 << 31;
 
+/// The flag of [`Call::is_secure`]. Releases without the feature `user-policies` ignore it.
+const IS_SECURE: u64 = 1 << 32;
+
 /// The flag of [`Call::ignores_quota`].
 const IGNORES_QUOTA: u64 = 1 << 8;
 
@@ -163,6 +166,8 @@ pub struct Call {
     pub is_primary: bool,
     /// See [`Session::is_exact`](engine::Session::is_exact).
     pub is_exact: bool,
+    /// The client has connected to a TLS port.
+    pub is_secure: bool,
     /// It may wait for a key. This is not sent.
     pub may_block: bool,
     /// It may write, and its receipts would show whether it has. This is not sent: the caller adds a [ticket](crate::ticket).
@@ -307,6 +312,7 @@ impl Call {
             (MAY_STRAY, self.may_stray),
             (IS_PRIMARY, self.is_primary),
             (IS_EXACT, self.is_exact),
+            (IS_SECURE, self.is_secure),
             (HAS_S3_REQUEST, self.s3_request.is_some()),
             (HAS_STEP, self.step.is_some()),
             (HAS_SUBSCRIPTIONS, self.subscriptions.is_some()),
@@ -403,6 +409,7 @@ impl Call {
             may_stray: flags & MAY_STRAY != 0,
             is_primary: flags & IS_PRIMARY != 0,
             is_exact: flags & IS_EXACT != 0,
+            is_secure: flags & IS_SECURE != 0,
             may_block: false,
             leaves_receipts: false,
             is_repeatable: false,

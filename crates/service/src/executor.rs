@@ -281,12 +281,18 @@ impl Executor {
         executor
     }
 
+    /// Notes from where the client has connected to which port, for the conditions of policies.
+    pub(crate) fn note_port(&mut self, port: config::Port) {
+        self.session.address = Some(self.client.address().into());
+        self.session.is_secure = port.is_tls();
+    }
+
     /// An executor with the user and database of `session` that does not depend on that session's connection: it can
     /// run on another task, or after the client has disconnected.
     pub fn for_session(server: &Arc<Server>, session: &Session) -> Executor {
         let mut session = session.clone();
         (session.transaction, session.receipts, session.level) = (None, None, Level::Quorum);
-        let client = server.clients.unregistered(session.id);
+        let client = server.clients.unregistered_at(session.id, session.address.as_deref().unwrap_or_default());
         Executor::with(Arc::clone(server), client, session, Origin::Detached)
     }
 

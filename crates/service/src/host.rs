@@ -358,6 +358,10 @@ impl Host for Server {
         self.main().node.features.is_enabled(node::manifest::Features::BLOB_VERSIONS)
     }
 
+    fn has_user_policies(&self) -> bool {
+        self.main().node.features.is_enabled(node::manifest::Features::USER_POLICIES)
+    }
+
     fn has_redis_8(&self) -> bool {
         self.main().node.features.is_enabled(node::manifest::Features::REDIS_8)
     }

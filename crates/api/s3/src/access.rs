@@ -7,6 +7,8 @@
 //! - A canned ACL makes the bucket or object public. That never includes an earlier version, or a lock.
 //! - The user owns the bucket. A user without any key pattern may also create buckets, like an S3 account.
 //!
+//! A policy of the user replaces both the command and the key, or denies the request.
+//!
 //! Deliberately not here: ACL grants for single users. Policies and ACL SETUSER replace them.
 //!
 //! Invariant: an unsigned request can do what is public. It has the permissions of the user `default` only if that user needs
@@ -162,11 +164,12 @@ impl Api {
     }
 
     /// Whether an existing bucket counts as the requester's when it creates the bucket again. Every bucket is the root
-    /// key's, and one without an owner is that of every user who may change it.
+    /// key's, and that of every user whose policy allows creating it. One without an owner is that of every user who may change it.
     pub(super) async fn is_own_bucket(&self, bucket: &str, settings: &Settings) -> S3Result<bool> {
         let Some(account) = self.requester().account else { return Ok(false) };
         let may_change = || self.may(&account, &[b"BLOB", b"SET", bucket.as_bytes(), b"acl", b""]);
-        let is_shared = !settings.contains_key("owner") && may_change();
+        let may_create = self.decide_for_user(&[b"BLOB", b"CREATE", bucket.as_bytes()]) == Decision::Allow;
+        let is_shared = may_create || (!settings.contains_key("owner") && may_change());
         Ok(Arc::ptr_eq(&account, root()) || is_shared || self.owns(bucket, settings).await?)
     }
 
@@ -184,6 +187,17 @@ impl Api {
         Ok(())
     }
 
+    /// The user to run a command as, if the requester's own rules or policies allow it.
+    fn own_authority<'r>(
+        &self,
+        requester: &'r Requester,
+        bucket: &str,
+        args: &[&[u8]],
+    ) -> S3Result<Option<&'r Arc<Account>>> {
+        let by_policy = self.is_granted_to_user(bucket, args)?.then(root);
+        Ok(requester.account.as_ref().filter(|account| self.may(account, args)).or(by_policy))
+    }
+
     /// Checks that the requester may run a command, and returns the user to run it as.
     pub(super) async fn authorize(&self, need: RequiredAccess<'_>, args: &[&[u8]]) -> S3Result<Arc<Account>> {
         let requester = self.requester();
@@ -192,7 +206,7 @@ impl Api {
             let implied = [args[0], subcommand.as_bytes(), args[2], args[3], b""];
             Box::pin(self.authorize(RequiredAccess::Owner(bucket), &implied)).await?;
         }
-        if let Some(account) = requester.account.as_ref().filter(|account| self.may(account, args)) {
+        if let Some(account) = self.own_authority(&requester, bucket, args)? {
             self.ensure_not_denied(bucket, args).await?;
             return Ok(Arc::clone(account));
         }
@@ -267,9 +281,10 @@ impl Api {
             args.extend([b"ownership", OWNER_ENFORCED.as_bytes()]);
         }
         // Clients such as rclone create their bucket again before each upload.
-        let is_owner = self.may_as_owner(&account, &args)
-            && (!account.user().has_key_patterns() || self.still_owns(bucket).await?);
-        self.call_as(if is_owner { root() } else { &account }, &args).await.map(drop)
+        let is_allowed = self.is_granted_to_user(bucket, &args)?
+            || (self.may_as_owner(&account, &args)
+                && (!account.user().has_key_patterns() || self.still_owns(bucket).await?));
+        self.call_as(if is_allowed { root() } else { &account }, &args).await.map(drop)
     }
 
     /// Whether the requester owns a bucket, which might have been removed meanwhile.
@@ -280,35 +295,47 @@ impl Api {
         }
     }
 
-    /// Whether the ACL rules of the requester allow a command.
-    pub(super) fn has_acl_permission(&self, args: &[&[u8]]) -> bool {
-        self.requester().account.is_some_and(|account| self.may(&account, args))
+    /// Whether the ACL rules or the policies of the requester allow a command.
+    pub(super) fn has_permission(&self, args: &[&[u8]]) -> bool {
+        match self.decide_for_user(args) {
+            Decision::Neither => self.requester().account.is_some_and(|account| self.may(&account, args)),
+            decision => decision == Decision::Allow,
+        }
     }
 
     /// Refuses a requester that may not learn the names of buckets.
     pub(super) fn ensure_may_list_buckets(&self) -> S3Result<()> {
-        if self.has_acl_permission(&[b"BLOB", b"BUCKETS"]) { Ok(()) } else { Err(s3_error!(AccessDenied)) }
+        if self.has_permission(&[b"BLOB", b"BUCKETS"]) { Ok(()) } else { Err(s3_error!(AccessDenied)) }
     }
 
-    /// Whether a key pattern or ownership lets the requester list a prefix of a bucket. Ignores the policy.
+    /// Whether the requester's permissions or ownership let it list a prefix of a bucket. Ignores the bucket's policy.
     pub(super) async fn is_listed_bucket(&self, bucket: &str, prefix: &str) -> S3Result<bool> {
         let Some(account) = self.requester().account else { return Ok(false) };
         let list: [&[u8]; 4] = [b"BLOB", b"LIST", bucket.as_bytes(), prefix.as_bytes()];
-        Ok(self.may(&account, &list) || (self.may_as_owner(&account, &list) && self.still_owns(bucket).await?))
+        Ok(match self.decide_for_user(&list) {
+            Decision::Neither if self.may(&account, &list) => true,
+            Decision::Neither => self.may_as_owner(&account, &list) && self.still_owns(bucket).await?,
+            decision => decision == Decision::Allow,
+        })
     }
 
     /// The names of the buckets that the requester may list.
     pub(super) async fn own_buckets(&self) -> S3Result<Vec<String>> {
-        if !self.requester().has_user() {
-            return Ok(Vec::new());
+        let Some(account) = self.requester().account else { return Ok(Vec::new()) };
+        let lists_all = self.decide_for_user(&[b"BLOB", b"BUCKETS"]) == Decision::Allow;
+        // As in MinIO, a user with policies needs no further permission to see the buckets that it may list.
+        if account.user().policies().names().next().is_none() {
+            self.ensure_may_list_buckets()?;
         }
-        self.ensure_may_list_buckets()?;
         let mut own = Vec::new();
         for name in self.call_as(root(), &[b"BLOB", b"BUCKETS"]).await?.elements() {
             let name = String::from_utf8_lossy(&name.to_bytes()).into_owned();
-            if self.is_listed_bucket(&name, "").await? {
+            if lists_all || self.is_listed_bucket(&name, "").await? {
                 own.push(name);
             }
+        }
+        if own.is_empty() {
+            self.ensure_may_list_buckets()?;
         }
         Ok(own)
     }
@@ -326,7 +353,7 @@ impl Api {
         let id = version.unwrap_or_default().as_bytes();
         let args: [&[u8]; 6] = [b"BLOB", b"OPEN", bucket.as_bytes(), key.as_bytes(), b"VERSION", id];
         let (requester, args) = (self.requester(), &args[..if version.is_some() { 6 } else { 4 }]);
-        if let Some(account) = requester.account.as_ref().filter(|account| self.may(account, args)) {
+        if let Some(account) = self.own_authority(&requester, bucket, args)? {
             self.ensure_not_denied(bucket, args).await?;
             return Ok(BlobInfo::of(&self.call_as(account, args).await?));
         }

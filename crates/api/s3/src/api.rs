@@ -7,6 +7,7 @@ use crate::address::Address;
 use crate::errors::Details;
 use crate::policy::RequestState;
 use crate::presence::Presence;
+use commands::blobs::policy::Peer;
 use config::Port;
 use engine::acl::Account;
 use parking_lot::Mutex;
@@ -30,6 +31,8 @@ pub struct Api {
     pub(super) address: Mutex<Address>,
     /// Whether the client is on this machine.
     pub(super) is_loopback: bool,
+    /// What the conditions of policies test.
+    pub(super) peer: Peer,
     /// The id of the current request, for `x-amz-request-id`.
     pub(super) request_id: Mutex<String>,
     /// The details of the current request's error.
@@ -57,8 +60,11 @@ impl Api {
         executor.set_calls_leader(calls_leader);
         executor.set_stays(calls_leader);
         let (server, needs_password) = (Arc::clone(executor.server()), executor.session().needs_password);
+        let session = executor.session();
+        let peer = Peer { address: session.client_ip(server.host()), is_secure: session.is_secure };
         Api {
             server,
+            peer,
             client: Arc::clone(executor.client()),
             executor: tokio::sync::Mutex::new(executor),
             presence,

@@ -19,6 +19,7 @@ use s3s::dto::{
     PutBucketTaggingOutput, PutObjectAclInput, PutObjectAclOutput, PutObjectTaggingInput, PutObjectTaggingOutput, Type,
 };
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use service::executor::root;
 use wire::value::Value;
 
 /// The region that the server reports for every bucket.
@@ -183,7 +184,7 @@ pub async fn list(api: &Api, request: S3Request<ListBucketsInput>) -> S3Result<S
     let mut buckets = Vec::new();
     for name in names {
         // A bucket that was deleted meanwhile is left out.
-        let Ok(stat) = api.stat(&name).await else { continue };
+        let Ok(stat) = api.call_as(root(), &[b"BLOB", b"STAT", name.as_bytes()]).await else { continue };
         let created = creation_time(&stat);
         buckets.push(Bucket { bucket_region: None, creation_date: created.map(timestamp), name: Some(name) });
     }

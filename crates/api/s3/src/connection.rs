@@ -13,6 +13,7 @@
 
 use crate::access::AccessKeys;
 use crate::address::{Address, Hosts};
+use crate::admin::AdminRoute;
 use crate::admission::Admission;
 use crate::api::{Api, bad_request};
 use crate::buffered::BodyMemory;
@@ -447,7 +448,11 @@ async fn call(
         Ok(prepared) => prepared,
         Err(error) => return error_response(api.annotate_error(memory.take_refusal().unwrap_or(error))),
     };
-    if listen::is_request(&parts.method, address, &query) {
+    if let Some(route) = AdminRoute::of(api, &parts).await {
+        let mut builder = builder_of(api, &CONFIG);
+        builder.set_route(route);
+        service = builder.build();
+    } else if listen::is_request(&parts.method, address, &query) {
         if api.server.must_forward() {
             return ask_to_reconnect();
         }

@@ -6,6 +6,8 @@ use commands::blobs::config::ConfigKind;
 use s3s::{S3Result, s3_error};
 use serde_json::Value;
 use service::blob_io::random_id;
+use service::executor::root;
+use std::sync::Arc;
 
 impl Api {
     /// The document of a kind, if the bucket has one.
@@ -30,6 +32,14 @@ impl Api {
     /// Replaces a document.
     pub(super) async fn set_document(&self, bucket: &str, kind: ConfigKind, text: &str) -> S3Result<()> {
         let args: [&[u8]; 5] = [b"BLOB", b"SETCONFIG", bucket.as_bytes(), kind.row().as_bytes(), text.as_bytes()];
+        // The command checks the ACL rules of the author for what the document does. A user's policy replaces those, except for
+        // the queues of notifications.
+        if kind != ConfigKind::Notification
+            && self.is_granted_to_user(bucket, &args)?
+            && let Some(request) = &mut self.executor.lock().await.session().s3_request
+        {
+            request.user = Some(Arc::clone(root()));
+        }
         self.run(RequiredAccess::Owner(bucket), &args).await.map(drop)
     }
 

@@ -12,6 +12,7 @@
 //! | `unread.rs` | takes a request back from `hyper`, to forward it |
 //! | `interim.rs` | `100 Continue` for an empty body |
 //! | `root_key.rs`, `startup.rs`, `minio_paths.rs` | the root key, buckets created at startup, and MinIO's health checks |
+//! | `admin/` | users and policies in MinIO's admin API |
 //! | `test_keys.rs` | the well-known access keys of `larder dev` |
 //! | `address.rs`, `query.rs` | the bucket and the query parameters of a request |
 //! | `signature.rs` | what a signature must cover |
@@ -48,6 +49,7 @@
 
 mod access;
 mod address;
+mod admin;
 mod admission;
 mod api;
 mod archive;

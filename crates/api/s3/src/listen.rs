@@ -94,7 +94,7 @@ impl Subscription {
         match self.api.current_settings(bucket).await {
             // The last events of a removed bucket. It has no policy and no owner any more.
             Err(error) if *error.code() == S3ErrorCode::NoSuchBucket => {
-                return if self.api.has_acl_permission(&args) { Ok(()) } else { Err(s3_error!(AccessDenied)) };
+                return if self.api.has_permission(&args) { Ok(()) } else { Err(s3_error!(AccessDenied)) };
             }
             settings => _ = settings?,
         }

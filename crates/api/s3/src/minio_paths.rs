@@ -1,4 +1,4 @@
-//! MinIO's own paths: its health checks, and a clear refusal of its admin API.
+//! MinIO's own paths: its health checks, and a clear refusal of the parts of its admin API that `admin/` lacks.
 //!
 //! | path under `/minio/health/` | status 200 if |
 //! |---|---|
@@ -11,11 +11,12 @@
 //!
 //! Invariant: a follower answers a health check itself if it is the first request of its connection.
 
+use crate::admin;
 use crate::api::Api;
 use crate::query::Query;
 use crate::signature::Signing;
 use crate::startup::StartupBuckets;
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, USER_AGENT};
+use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 use s3s::Body;
@@ -24,7 +25,7 @@ use service::readiness::Health;
 
 const HEALTH: &str = "/minio/health/";
 /// The error in the format of the admin API, which `mc admin` prints.
-const NO_ADMIN_API: &str = r#"{"Code":"NotImplemented","Message":"Larder does not have MinIO's admin API; create users with ACL SETUSER and their access keys with ACCESSKEY ADD"}"#;
+const NO_ADMIN_API: &str = r#"{"Code":"NotImplemented","Message":"of MinIO's admin API, Larder has only users and policies; add further access keys with ACCESSKEY ADD"}"#;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {
@@ -46,8 +47,7 @@ pub async fn respond(api: &Api, buckets: &StartupBuckets, parts: &Parts) -> Opti
     if !path.starts_with("/minio/") || api.is_virtual_hosted(&parts.headers) {
         return None;
     }
-    let agent = parts.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-    if path.starts_with("/minio/admin/v") && agent.contains("madmin-go") {
+    if admin::is_unsupported(parts) {
         return Some(response(StatusCode::NOT_IMPLEMENTED, "application/json", NO_ADMIN_API));
     }
     let check = match path.strip_prefix(HEALTH)? {

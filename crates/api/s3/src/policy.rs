@@ -1,4 +1,4 @@
-//! Bucket policies over S3: the operations on them, and their evaluation for a request.
+//! Policies over S3: the operations on those of buckets, and the evaluation of all for a request.
 //!
 //! A request reads the policy once to look for a Deny statement. A permission that the policy grants is looked up again for
 //! each command, because the bucket may have been replaced by another user's during a long upload.
@@ -10,14 +10,14 @@ use crate::api::Api;
 use crate::versions::Target;
 use base::TimeMs;
 use commands::blobs::config::{ConfigKind, POLICY_SINCE_ROW};
-use commands::blobs::policy::{Decision, Policy, Principal};
+use commands::blobs::policy::{Decision, Policy, PolicyUser, Principal};
 use engine::acl::note_policy_denial;
 use engine::session::S3Request as RequestInfo;
 use s3s::dto::{
     DeleteBucketPolicyInput, DeleteBucketPolicyOutput, GetBucketPolicyInput, GetBucketPolicyOutput,
     GetBucketPolicyStatusInput, GetBucketPolicyStatusOutput, PolicyStatus, PutBucketPolicyInput, PutBucketPolicyOutput,
 };
-use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use service::executor::root;
 use std::sync::Arc;
 
@@ -69,8 +69,34 @@ impl Api {
         }
         let since = TimeMs(settings.get(POLICY_SINCE_ROW).and_then(|ms| ms.parse().ok()).unwrap_or(0));
         let deletions = self.server.host().users().deletions();
-        let principal = Principal::new(requester.account().map(Arc::as_ref), is_owner, since, deletions);
+        let principal = Principal::new(requester.account().map(Arc::as_ref), is_owner, since, deletions, self.peer);
         Ok(Policy::stored(text.as_bytes()).decide(principal, args, &self.request_state.lock().operation))
+    }
+
+    /// What the requester's own policies say about a command.
+    pub(super) fn decide_for_user(&self, args: &[&[u8]]) -> Decision {
+        let Some(account) = self.requester.lock().account().cloned() else { return Decision::Neither };
+        let user = PolicyUser { users: self.server.host().users(), account: &account, peer: self.peer };
+        user.decide(args, &self.request_state.lock().operation)
+    }
+
+    /// Whether the requester's own policies allow a command on a bucket.
+    ///
+    /// # Errors
+    /// They deny it.
+    pub(super) fn is_granted_to_user(&self, bucket: &str, args: &[&[u8]]) -> S3Result<bool> {
+        match self.decide_for_user(args) {
+            Decision::Deny => Err(self.policy_denial(bucket, "a policy of the user denies this, or is missing")),
+            decision => Ok(decision == Decision::Allow),
+        }
+    }
+
+    /// Adds a refusal to the ACL log, and returns its error.
+    fn policy_denial(&self, bucket: &str, message: &'static str) -> S3Error {
+        if let Some(account) = self.requester().account() {
+            note_policy_denial(self.server.host(), &self.session_of(account), bucket.as_bytes());
+        }
+        S3Error::with_message(S3ErrorCode::AccessDenied, message)
     }
 
     /// Whether the policy among these committed settings allows a command.
@@ -82,10 +108,7 @@ impl Api {
         if decision != Decision::Deny {
             return Ok(decision == Decision::Allow);
         }
-        if let Some(account) = self.requester().account() {
-            note_policy_denial(self.server.host(), &self.session_of(account), bucket.as_bytes());
-        }
-        Err(s3_error!(AccessDenied, "the policy of the bucket denies this"))
+        Err(self.policy_denial(bucket, "the policy of the bucket denies this"))
     }
 
     /// Refuses a command that the policy of its bucket denies.
@@ -99,12 +122,14 @@ impl Api {
         Ok(())
     }
 
-    /// Refuses to copy the tags of an object if the policy of its bucket denies reading them.
+    /// Refuses to copy the tags of an object if a policy denies reading them.
     pub(super) async fn ensure_tags_not_denied(&self, target: Target<'_>) -> S3Result<()> {
         let operation = std::mem::replace(&mut self.request_state.lock().operation, "GetObjectTagging".to_owned());
-        let checked = self.ensure_not_denied(target.bucket, &target.command("OPEN", &[]).slices()).await;
+        let open = target.command("OPEN", &[]);
+        let by_user = self.is_granted_to_user(target.bucket, &open.slices());
+        let by_bucket = self.ensure_not_denied(target.bucket, &open.slices()).await;
         self.request_state.lock().operation = operation;
-        checked
+        by_user.and(by_bucket)
     }
 }
 

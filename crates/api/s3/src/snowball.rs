@@ -235,6 +235,6 @@ impl<'r> Snowball<'r> {
         let needs_end = !is_from_minio_go(key);
         let _permit = UNPACKING.acquire(&self.api.verified_user()).await;
         self.api.pipelined(self.check_all(files, needs_end)).await?;
-        self.store_all(files, needs_end).await
+        Box::pin(self.store_all(files, needs_end)).await
     }
 }

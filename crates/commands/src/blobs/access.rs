@@ -9,7 +9,7 @@
 
 use super::bucket::Bucket;
 use super::config::{ConfigKind, POLICY_SINCE_ROW};
-use super::policy::{Decision, Policy, Principal};
+use super::policy::{Decision, Peer, Policy, Principal};
 use super::settings;
 use super::versioning::Versioning;
 use base::number::parse_i64;
@@ -73,7 +73,8 @@ fn is_granted(call: &mut Call<'_>, bucket: &Bucket, args: Option<&[&[u8]]>) -> R
     let (account, deletions) = (&*call.session.user, call.host.users().deletions());
     let is_owner = settings::find(&rows, "owner") == Some(account.name())
         && !deletions.is_of_earlier_user(account.name(), time("owner-since").max(bucket.created));
-    let principal = Principal::new(Some(account), is_owner, time(POLICY_SINCE_ROW), deletions);
+    let peer = Peer { address: call.session.client_ip(call.host), is_secure: call.session.is_secure };
+    let principal = Principal::new(Some(account), is_owner, time(POLICY_SINCE_ROW), deletions, peer);
     let decision = Policy::stored(text).decide(principal, args.unwrap_or(&call.args.iter().collect::<Vec<_>>()), "");
     if decision == Decision::Deny {
         acl::note_policy_denial(call.host, call.session, call.arg(2));

@@ -58,8 +58,8 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             name: "add",
             arity: Arity::AtLeast(3),
             flags: ADMIN.and(Flags::WRITE).and(Flags::DENYOOM),
-            summary: "Creates an access key for a user; returns its ID and secret. An existing ID and secret can be imported.",
-            syntax: "user [key-id secret]",
+            summary: "Creates an access key for a user; returns its ID and secret. An existing ID and secret can be imported. With REPLACE, a key of the same user gets the new secret.",
+            syntax: "user [key-id secret [REPLACE]]",
             handler: add,
             touches: Touches::secrets(Secrets::From(4)),
             ..ROW
@@ -109,6 +109,17 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
 fn stored_name(id: &[u8]) -> Option<Vec<u8>> {
     let prefix = if id.iter().any(u8::is_ascii_uppercase) { b"" } else { LOWERCASE_PREFIX };
     Some([prefix, id].concat()).filter(|name| 3 <= id.len() && is_access_key(name) && id_of(name) == id)
+}
+
+/// Refuses an id or a secret that cannot be imported.
+pub fn validate_access_key(id: &[u8], secret: &[u8]) -> Result<(), Error> {
+    let is_secret = SECRET_BYTES.contains(&secret.len()) && secret.iter().all(u8::is_ascii_graphic);
+    if is_secret && stored_name(id).is_some() {
+        return Ok(());
+    }
+    Err(Error::text(
+        "ERR an id has 3 to 128 letters, digits and -_.@+, or at most 113 without an uppercase letter; a secret has 8 to 128 characters",
+    ))
 }
 
 /// The id that is stored under a name.
@@ -171,15 +182,15 @@ fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (id, secret) = match call.arg_count() {
         3 => ([b"LARDER", &random_text(call, 14)[..]].concat(), random_text(call, 40)),
         5 => (call.arg(3).to_vec(), call.arg(4).to_vec()),
+        6 if call.is_word(5, "REPLACE") => (call.arg(3).to_vec(), call.arg(4).to_vec()),
         _ => return Err(Error::Syntax),
     };
-    let is_secret = SECRET_BYTES.contains(&secret.len()) && secret.iter().all(u8::is_ascii_graphic);
-    let Some(name) = stored_name(&id).filter(|_| is_secret) else {
-        return Err(Error::text(
-            "ERR an id has 3 to 128 letters, digits, - and _, or at most 113 without an uppercase letter; a secret has 8 to 128 characters",
-        ));
-    };
-    if AccessKey::find(call, &name)?.is_some() {
+    validate_access_key(&id, &secret)?;
+    if id.iter().any(|byte| b".@+".contains(byte)) {
+        super::policy::ensure_available(call)?;
+    }
+    let name = stored_name(&id).expect("the id is valid");
+    if AccessKey::find(call, &name)?.is_some_and(|key| call.arg_count() != 6 || key.user != user) {
         return Err(Error::text("ERR there is an access key with this id"));
     }
     let created = call.host.users().deletions().creation_time(&user, call.now());

@@ -42,7 +42,7 @@ impl ConfigKind {
         refuse!("ERR {}{}", self.error_prefix(), reason.replace(char::is_control, " "))
     }
 
-    const fn bytes_max(self) -> usize {
+    pub(super) const fn bytes_max(self) -> usize {
         match self {
             ConfigKind::Policy | ConfigKind::Notification => 20 << 10,
             ConfigKind::Lifecycle => 64 << 10,

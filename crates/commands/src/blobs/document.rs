@@ -79,7 +79,7 @@ pub(super) fn texts<'v>(value: &'v Value, name: &str) -> Result<Vec<&'v str>, In
 }
 
 /// The elements of an array. Any other value counts as an array with one element.
-fn elements(value: &Value) -> &[Value] {
+pub(super) fn elements(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 

@@ -228,9 +228,7 @@ impl<'b> Events<'b> {
             Some(user) => String::from_utf8_lossy(user.name()),
             None => "anonymous".into(),
         };
-        let address = call.host.clients().view(session.id).and_then(|client| client.address.parse().ok());
-        let address = address.or_else(|| session.caller_address.as_ref()?.parse().ok());
-        let address = address.map(|address: std::net::SocketAddr| address.ip().to_string());
+        let address = session.client_ip(call.host).map(|address| address.to_string());
         let time = jiff::Timestamp::from_millisecond(call.now().0).unwrap_or(jiff::Timestamp::MAX);
         let record = json!({
             "eventVersion": "2.1",

@@ -18,6 +18,7 @@
 //! | `quota.rs`   | the quota of a bucket                                            |
 //! | `bucket.rs`  | what is stored about a bucket                                    |
 //! | `access_keys.rs` | access keys of the S3 API                                    |
+//! | `user_policies.rs` | USERPOLICY                                                 |
 //! | `config.rs`, `document.rs` | BLOB GETCONFIG, SETCONFIG, DELCONFIG, and their JSON |
 //! | `policy/`, `access.rs` | bucket policies, and where they are enforced           |
 //! | `lifecycle.rs`, `expire.rs` | lifecycle rules, and BLOB EXPIRE                  |
@@ -52,6 +53,7 @@ pub mod quota;
 mod read;
 mod settings;
 pub mod uploads;
+mod user_policies;
 pub mod versioning;
 mod versions;
 mod write;
@@ -71,10 +73,11 @@ use engine::touches::{KeyUse, Touches};
 use keyspace::names::{NAME_BYTES_MAX, is_bucket_name};
 use wire::args::Args;
 
+pub use access_keys::validate_access_key;
 pub use notifications::{NOTIFICATION_RULES_MAX, notified_databases, notifies_reads};
 
 /// The rows of this folder.
-pub(crate) static ROWS: &[&[Spec]] = &[access_keys::COMMANDS, COMMANDS];
+pub(crate) static ROWS: &[&[Spec]] = &[access_keys::COMMANDS, COMMANDS, user_policies::COMMANDS];
 
 const READ: Spec = Spec {
     name: "",

@@ -8,6 +8,7 @@
 //! change/NAME           SHA-256 of the last ACL SETUSER and of its result; only in a cluster
 //! setting/NAME          the value of a cluster setting, unless it has never been set; only in a cluster
 //! quota/KIND/NAME       the limit of a quota, and " evict" if it has that option
+//! policy/NAME           the JSON of a policy for users
 //! applied/ROW           SHA-256 of the newest value of ROW in a configuration, then the member that recorded it (u64)
 //! ```
 //!
@@ -16,6 +17,7 @@
 //! Invariants: no row contains a password. Rows with other names are kept unchanged.
 
 use super::deletions::{Cause, DELETIONS_MAX};
+use super::policies::POLICY_ROW;
 use super::rows::{affected_clients, rule_refusal};
 use super::user::{Defaults, User};
 use super::users::{Affected, DEFAULT, Users};
@@ -43,6 +45,8 @@ pub const SETTING: &[u8] = b"setting/";
 const APPLIED: &[u8] = b"applied/";
 const DEFAULT_USER: &[u8] = b"user/default";
 const LAST_CHANGE: &[u8] = b"change/";
+/// The size of all policies for users. Each edit reads the whole catalog.
+const POLICIES_BYTES_MAX: usize = 4 << 20;
 
 /// A change that a command or the start of a node asks for.
 #[derive(Clone, Debug, PartialEq)]
@@ -77,6 +81,13 @@ pub enum Edit {
         row: Vec<u8>,
         /// The limit, and whether it has the option EVICT; `None` removes the quota.
         limit: Option<(u64, bool)>,
+    },
+    /// USERPOLICY SET or USERPOLICY DEL.
+    Policy {
+        /// The name of the policy.
+        name: Vec<u8>,
+        /// A valid document; `None` removes the policy.
+        text: Option<Vec<u8>>,
     },
     /// ACL SAVE or CONFIG REWRITE has written these rows to a member's configuration.
     Saved(Changes),
@@ -175,6 +186,7 @@ pub fn revoked_logins(host: &dyn Host, changes: &Changes) -> Vec<u64> {
 pub fn enforce(host: &dyn Host, changes: &Changes, is_first: bool) -> Vec<u64> {
     let (users, mut affected) = (host.users(), Affected::default());
     let mut has_deletions = false;
+    users.policies().enforce(changes);
     // Before the users change, so that a new user never has the access keys of an earlier one.
     for (row, value) in changes {
         if let Some((cause, name)) = parse_gone_row(row) {
@@ -320,6 +332,22 @@ impl Editor<'_> {
             self.set(&last_change, Some(&digest(&value)));
         }
         self.set(&row, Some(&value));
+        Ok(())
+    }
+
+    fn set_policy(&mut self, name: &[u8], text: Option<&Vec<u8>>) -> Result<(), String> {
+        let row = [POLICY_ROW, name].concat();
+        if let Some(text) = text {
+            let others = self.rows.iter().filter(|(other, _)| other.starts_with(POLICY_ROW) && **other != row);
+            if POLICIES_BYTES_MAX < others.map(|(_, other)| other.len()).sum::<usize>() + text.len() {
+                return Err(format!("ERR the policies of users can have at most {POLICIES_BYTES_MAX} bytes together"));
+            }
+        } else if let Some((user, _)) =
+            users_in(self.rows).find(|(_, value)| decode_or_disable(self.table, value).policies().has(name))
+        {
+            return Err(format!("ERR the policy is attached to the user '{}'", user.escape_ascii()));
+        }
+        self.set(&row, text);
         Ok(())
     }
 
@@ -484,6 +512,7 @@ impl Edit {
             Edit::Quota { row, limit } => {
                 editor.set(row, limit.map(|(limit, evicts)| quotas::encode_limit(limit, evicts)).as_ref());
             }
+            Edit::Policy { name, text } => editor.set_policy(name, text.as_ref())?,
             Edit::Saved(contents) => editor.record_file(contents),
             Edit::Configure { before, now } => editor.configure(before.as_ref(), now),
         }
@@ -500,6 +529,8 @@ impl Edit {
             Edit::Settings { .. } => "config|set",
             Edit::Quota { limit: Some(_), .. } => "quota|set",
             Edit::Quota { limit: None, .. } => "quota|del",
+            Edit::Policy { text: Some(_), .. } => "userpolicy|set",
+            Edit::Policy { text: None, .. } => "userpolicy|del",
             Edit::Saved(_) | Edit::Configure { .. } => return true,
         };
         let number = table.number_of_name(command.as_bytes());

@@ -326,8 +326,9 @@ fn getuser(call: &mut Call<'_>) -> Result<Flow, Error> {
     };
     let user = account.user();
     let reply = &mut call.reply;
-    let amqp_rules = user.amqp().rules();
-    reply.map(7 + usize::from(!amqp_rules.is_empty()));
+    let mut further = vec![("amqp", user.amqp().rules()), ("s3", user.policies().rules())];
+    further.retain(|(_, rules)| !rules.is_empty());
+    reply.map(7 + further.len());
     reply.bulk(b"flags");
     // RESTORE always checks its payloads.
     let flags = user.flags().chain(["sanitize-payload"]);
@@ -343,9 +344,9 @@ fn getuser(call: &mut Call<'_>) -> Result<Flow, Error> {
         call.reply.map(4);
         put_selector(call, selector);
     }
-    if !amqp_rules.is_empty() {
-        call.reply.bulk(b"amqp");
-        call.reply.bulk(amqp_rules.join(" ").as_bytes());
+    for (field, rules) in further {
+        call.reply.bulk(field.as_bytes());
+        call.reply.bulk(rules.join(" ").as_bytes());
     }
     Ok(Flow::Done)
 }

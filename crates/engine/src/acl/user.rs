@@ -1,8 +1,9 @@
-//! A user: its passwords, whether it is enabled, its selectors, and what it has from RabbitMQ.
+//! A user: its passwords, whether it is enabled, its selectors, what it has from RabbitMQ, and its policies for S3.
 //!
 //! Invariant: [`User::changed`] applies all of several rules or none.
 
 use super::amqp::{AMQP_RULE_PREFIX, AmqpGrants};
+use super::policies::{AttachedPolicies, S3_RULE_PREFIX};
 use super::selector::{Selector, is_in_channels};
 use super::text::{join_parentheses, words_of};
 use super::vhosts::{VHOST_PREFIX, pattern_in_vhost};
@@ -119,6 +120,7 @@ pub struct User {
     /// The selectors in parentheses.
     more: Vec<Selector>,
     amqp: AmqpGrants,
+    policies: AttachedPolicies,
 }
 
 impl User {
@@ -132,6 +134,7 @@ impl User {
             root,
             more: Vec::new(),
             amqp: AmqpGrants::default(),
+            policies: AttachedPolicies::default(),
         }
     }
 
@@ -209,6 +212,11 @@ impl User {
     /// Its tags and permissions for AMQP and the management API.
     pub fn amqp(&self) -> &AmqpGrants {
         &self.amqp
+    }
+
+    /// Its policies for the S3 API.
+    pub fn policies(&self) -> &AttachedPolicies {
+        &self.policies
     }
 
     /// Removes what [`User::amqp`] returns.
@@ -309,6 +317,7 @@ impl User {
                 self.more.push(selector);
             }
             _ if rule.starts_with(AMQP_RULE_PREFIX) => return self.amqp.apply(rule).ok_or(RuleError::Syntax),
+            _ if rule.starts_with(S3_RULE_PREFIX) => return self.policies.apply(rule).ok_or(RuleError::Syntax),
             _ => return self.root.apply(rule),
         }
         Ok(())
@@ -377,7 +386,7 @@ impl User {
         for hash in self.password_hashes() {
             out.extend_from_slice(format!("#{hash} ").as_bytes());
         }
-        for rule in self.amqp.rules() {
+        for rule in self.amqp.rules().into_iter().chain(self.policies.rules()) {
             out.extend_from_slice(rule.as_bytes());
             out.push(b' ');
         }

@@ -10,6 +10,7 @@
 use super::check::Reason;
 use super::deletions::Deletions;
 use super::log::Log;
+use super::policies::PolicyDocuments;
 use super::text::NamedUser;
 use super::user::{ChangeError, Defaults, User};
 use crate::quotas::Quotas;
@@ -167,6 +168,7 @@ pub struct Users {
     default: Arc<Account>,
     deletions: Deletions,
     quotas: Quotas,
+    policies: PolicyDocuments,
     log: Mutex<Log>,
     denied: [AtomicU64; Reason::COUNT],
 }
@@ -182,6 +184,7 @@ impl Users {
             default,
             deletions: Deletions::default(),
             quotas: Quotas::default(),
+            policies: PolicyDocuments::default(),
             log: Mutex::default(),
             denied: Default::default(),
         }
@@ -190,6 +193,11 @@ impl Users {
     /// The commands that rules can name.
     pub fn table(&self) -> &'static Table {
         self.table
+    }
+
+    /// The stored policies of users.
+    pub fn policies(&self) -> &PolicyDocuments {
+        &self.policies
     }
 
     /// The account with which connections begin.

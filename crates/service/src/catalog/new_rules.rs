@@ -1,14 +1,14 @@
 //! Finds the ACL rules that would lock a user out of a member with an earlier release.
 //!
 //! Releases before 0.4 disable a user whose row names a command that they lack. Later ones keep such a rule without effect.
-//! The same releases disable a user that has RabbitMQ's tags or permissions.
+//! The same releases disable a user that has RabbitMQ's tags or permissions, or a policy for S3.
 //!
 //! Deliberately not here: how the members are asked (`cluster::member::features`).
 
 use crate::Server;
 use clients::workers::run_aside;
-use engine::acl::AMQP_RULE_PREFIX;
 use engine::acl::catalog::{Changes, Rows, USER};
+use engine::acl::{AMQP_RULE_PREFIX, S3_RULE_PREFIX};
 use engine::table;
 use node::manifest::Features;
 use std::cmp::Reverse;
@@ -20,6 +20,10 @@ use tokio::time::timeout;
 const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(2);
 /// After such a wait in vain, transactions do not ask for this long. Otherwise each of their commands would wait again.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// The prefixes of the rules that are not about commands, and the features that they need.
+const PREFIXES: [(&[u8], Features); 2] =
+    [(AMQP_RULE_PREFIX, Features::AMQP_PERMISSIONS), (S3_RULE_PREFIX, Features::USER_POLICIES)];
 
 /// A rule that names a command which some members may lack.
 pub struct NewRule {
@@ -63,9 +67,9 @@ fn command_rules(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     words.map(|word| word.strip_suffix(b")").unwrap_or(word))
 }
 
-/// The first rule with RabbitMQ's tags or permissions in the row of a user.
-fn amqp_rule(value: &[u8]) -> Option<&[u8]> {
-    value.split(u8::is_ascii_whitespace).find(|word| word.starts_with(AMQP_RULE_PREFIX))
+/// The first rule with this prefix in the row of a user.
+fn find_rule<'v>(value: &'v [u8], prefix: &[u8]) -> Option<&'v [u8]> {
+    value.split(u8::is_ascii_whitespace).find(|word| word.starts_with(prefix))
 }
 
 /// The first release that can read a rule about the command `name`, and a feature that no earlier one has.
@@ -91,10 +95,11 @@ impl Server {
         for (row, value) in changes {
             let (Some(user), Some(value)) = (row.strip_prefix(USER), value) else { continue };
             let before = rows.get(row).map_or(&[][..], Vec::as_slice);
-            if let Some(rule) = amqp_rule(value).filter(|_| !self.has_amqp_permissions() && amqp_rule(before).is_none())
-            {
-                let feature = Features::AMQP_PERMISSIONS;
-                found.push(NewRule { user: user.to_vec(), rule: rule.to_vec(), release: "0.4", feature });
+            for (prefix, feature) in PREFIXES {
+                let is_new = !self.main().node.features.is_enabled(feature) && find_rule(before, prefix).is_none();
+                if let Some(rule) = find_rule(value, prefix).filter(|_| is_new) {
+                    found.push(NewRule { user: user.to_vec(), rule: rule.to_vec(), release: "0.4", feature });
+                }
             }
             for rule in command_rules(value) {
                 let name = &rule[1..];

@@ -113,7 +113,7 @@ impl<'c> Callee<'c> {
             None => {
                 executor.client.memory().set_user(Some(user.name()));
                 executor.client.memory().set_exempt(call.user.is_empty());
-                session.caller_address = (call.shard == 0).then(|| call.address.as_str().into());
+                session.address = (call.shard == 0).then(|| call.address.as_str().into());
             }
         }
         session.user = user;
@@ -127,6 +127,7 @@ impl<'c> Callee<'c> {
         session.imports = call.imports;
         session.is_primary = call.is_primary;
         session.is_exact = call.is_exact;
+        session.is_secure = call.is_secure;
         session.expected_share = call.expected_share;
         session.probes = call.probes;
         session.lent_subscriptions = call.subscriptions.as_deref().cloned().map(Box::new);

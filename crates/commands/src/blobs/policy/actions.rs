@@ -5,7 +5,7 @@ use crate::blobs::document::{ConfigKind, Invalid};
 
 /// A set of actions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Actions(u64);
+pub(super) struct Actions(u128);
 
 /// What an action applies to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -14,9 +14,13 @@ enum Class {
     Bucket,
     /// Changes who can access the bucket, or what happens to its objects. A policy can deny it, but not grant it.
     Administration,
+    /// Only the policy of a user can name it.
+    Account,
+    /// The same, and it belongs to MinIO's admin API. Its name begins with `admin:`, and it has no resource.
+    AdminApi,
 }
 
-use Class::{Administration, Bucket, Object};
+use Class::{Account, AdminApi, Administration, Bucket, Object};
 
 /// Each action, its class, and the subcommand of BLOB that a user must have in order to grant it.
 const ACTIONS: &[(&str, Class, &str)] = &[
@@ -67,6 +71,40 @@ const ACTIONS: &[(&str, Class, &str)] = &[
     ("PutBucketPolicy", Administration, ""),
     ("PutBucketVersioning", Administration, ""),
     ("PutLifecycleConfiguration", Administration, ""),
+    ("CreateBucket", Account, ""),
+    ("ListAllMyBuckets", Account, ""),
+    ("ListenBucketNotification", Account, ""),
+    ("ListenNotification", Account, ""),
+    ("AttachUserOrGroupPolicy", AdminApi, ""),
+    ("CreatePolicy", AdminApi, ""),
+    ("CreateUser", AdminApi, ""),
+    ("DeletePolicy", AdminApi, ""),
+    ("DeleteUser", AdminApi, ""),
+    ("DisableUser", AdminApi, ""),
+    ("EnableUser", AdminApi, ""),
+    ("GetPolicy", AdminApi, ""),
+    ("GetUser", AdminApi, ""),
+    ("ListUserPolicies", AdminApi, ""),
+    ("ListUsers", AdminApi, ""),
+    ("UpdatePolicyAssociation", AdminApi, ""),
+];
+
+/// The actions of MinIO for operations that Larder lacks, or that another action covers. They have no effect.
+const IGNORED_ACTIONS: &[&str] = &[
+    "DeleteBucketCors",
+    "ForceDeleteBucket",
+    "GetEncryptionConfiguration",
+    "GetObjectVersionForReplication",
+    "GetReplicationConfiguration",
+    "HeadBucket",
+    "PutEncryptionConfiguration",
+    "PutObjectFanOut",
+    "PutReplicationConfiguration",
+    "ReplicateDelete",
+    "ReplicateObject",
+    "ReplicateTags",
+    "ResetBucketReplicationState",
+    "RestoreObject",
 ];
 
 /// The set of the actions with these names, computed at compile time.
@@ -74,7 +112,7 @@ macro_rules! actions {
     ($($name:literal),+) => { const { Actions(0 $(| bit($name))+) } };
 }
 
-const fn bit(name: &str) -> u64 {
+const fn bit(name: &str) -> u128 {
     let mut index = 0;
     while !ACTIONS[index].0.eq_ignore_ascii_case(name) {
         index += 1;
@@ -96,7 +134,10 @@ const BY_VERSION: [(Actions, Actions); 8] = [
 
 impl Actions {
     pub(super) const NONE: Actions = Actions(0);
-    const ALL: Actions = Actions((1 << ACTIONS.len()) - 1);
+    pub(super) const ALL: Actions = Actions((1 << ACTIONS.len()) - 1);
+    pub(super) const OF_ADMIN_API: Actions = Actions::of_class(AdminApi);
+    /// The actions that the policy of a bucket can name.
+    const OF_BUCKET_POLICY: Actions = Actions::ALL.without(Actions::of_class(Account)).without(Actions::OF_ADMIN_API);
     pub(super) const OF_OBJECTS: Actions = Actions::of_class(Object);
     pub(super) const ADMINISTRATION: Actions = Actions::of_class(Administration);
     /// The actions that have a prefix and a delimiter.
@@ -124,20 +165,46 @@ impl Actions {
     const fn of_class(class: Class) -> Actions {
         let (mut bits, mut index) = (0, 0);
         while index < ACTIONS.len() {
-            bits |= ((ACTIONS[index].1 as u8 == class as u8) as u64) << index;
+            bits |= ((ACTIONS[index].1 as u8 == class as u8) as u128) << index;
             index += 1;
         }
         Actions(bits)
     }
 
-    /// The actions that a name such as `s3:Get*` matches, in any case.
-    pub(super) fn parse(name: &str) -> Result<Actions, Invalid> {
+    /// These actions, and the same for requests that name a version. MinIO does not distinguish them.
+    pub(super) fn with_versions(self) -> Actions {
+        self.with(self.by_version())
+    }
+
+    /// The actions that a name such as `s3:Get*` matches, in any case. Also returns whether it matches an ignored one.
+    fn matching(name: &str) -> Result<(Actions, bool), Invalid> {
         let syntax = Syntax { has_wildcards: true, has_variables: false };
         let pattern = Pattern::parse(&name.to_ascii_lowercase(), syntax)?;
-        let matches = |action: &str| pattern.matches(format!("s3:{}", action.to_ascii_lowercase()).as_bytes(), None);
-        match ACTIONS.iter().enumerate().filter(|(_, row)| matches(row.0)).map(|(index, _)| 1 << index).sum() {
+        let matches = |action: &str, class| {
+            let service = if class == AdminApi { "admin" } else { "s3" };
+            pattern.matches(format!("{service}:{}", action.to_ascii_lowercase()).as_bytes(), None)
+        };
+        let bits = ACTIONS.iter().enumerate().filter(|(_, row)| matches(row.0, row.1)).map(|(index, _)| 1 << index);
+        Ok((Actions(bits.sum()), IGNORED_ACTIONS.iter().any(|action| matches(action, Account))))
+    }
+
+    /// The actions that a name matches in the policy of a bucket.
+    pub(super) fn parse(name: &str) -> Result<Actions, Invalid> {
+        match Actions::matching(name)?.0.0 & Actions::OF_BUCKET_POLICY.0 {
             0 => Err(format!("the action {name:?} is not supported")),
             bits => Ok(Actions(bits)),
+        }
+    }
+
+    /// The actions that a name matches in the policy of a user. There may be none, if it is about something that Larder lacks.
+    pub(super) fn parse_for_users(name: &str) -> Result<Actions, Invalid> {
+        let (actions, is_ignored) = Actions::matching(name)?;
+        let service = name.split_once(':').map_or("", |(service, _)| service);
+        match service {
+            "admin" | "kms" | "sts" | "s3tables" => Ok(actions),
+            // Only a name that begins with `admin:` can make an administrator.
+            _ if is_ignored || actions != Actions::NONE => Ok(actions.without(Actions::OF_ADMIN_API)),
+            _ => Err(format!("the action {name:?} is not supported")),
         }
     }
 
@@ -145,8 +212,9 @@ impl Actions {
         Actions(self.0 | other.0)
     }
 
+    /// The other actions of a bucket's policy.
     pub(super) const fn complement(self) -> Actions {
-        Actions::ALL.without(self)
+        Actions::OF_BUCKET_POLICY.without(self)
     }
 
     pub(super) const fn without(self, other: Actions) -> Actions {
@@ -191,6 +259,8 @@ impl Actions {
 pub(super) struct Access<'a> {
     /// `bucket` or `bucket/name`.
     pub(super) resource: Vec<u8>,
+    /// `bucket/`, if a pattern such as `bucket/*` also matches the bucket.
+    pub(super) alias: Option<Vec<u8>>,
     /// An Allow statement must match one action of each set. If there is no set, no policy can grant the command.
     pub(super) required: Vec<Actions>,
     /// A Deny statement for any of these refuses the command.
@@ -208,6 +278,7 @@ impl<'a> Access<'a> {
         let options = |from: usize| args.get(from..).unwrap_or_default();
         let mut access = Access {
             resource: arg(2).to_vec(),
+            alias: None,
             required: Vec::new(),
             performed: Actions::NONE,
             prefix: None,
@@ -262,6 +333,53 @@ impl<'a> Access<'a> {
             access.resource.extend([b"/", arg(3)].concat());
         }
         access
+    }
+
+    /// As [`Access::of`], for the policies of a user, which follow MinIO.
+    pub(super) fn for_users(args: &[&'a [u8]], operation: &str) -> Access<'a> {
+        let is = |word: &str| args.get(1).is_some_and(|subcommand| subcommand.eq_ignore_ascii_case(word.as_bytes()));
+        let mut access = Access::of(args, operation);
+        if !access.performed.overlaps(Actions::OF_OBJECTS) {
+            access.alias = Some([&access.resource[..], b"/"].concat());
+        }
+        let own = match operation {
+            "ListenBucketNotification" => actions!("ListenBucketNotification", "ListenNotification"),
+            _ if is("create") => actions!("CreateBucket"),
+            _ if is("buckets") => actions!("ListAllMyBuckets"),
+            "ListBuckets" => actions!("GetBucketLocation", "ListBucket"),
+            _ => return access,
+        };
+        access.required = vec![own];
+        access.performed = own;
+        let mut settings = args.get(3..).filter(|_| is("create")).unwrap_or_default();
+        if let [b"OBJECTLOCK", rest @ ..] = settings {
+            access.require(actions!("PutBucketObjectLockConfiguration"));
+            access.require(actions!("PutBucketVersioning"));
+            settings = rest;
+        }
+        if settings.chunks(2).any(|setting| matches!(setting, [b"acl", [_, ..]])) {
+            access.require(actions!("PutBucketAcl"));
+        }
+        access
+    }
+
+    /// Describes a request to MinIO's admin API. Any of the named actions allows it.
+    pub(super) fn of_admin_api(names: &[&str]) -> Access<'a> {
+        let actions = Actions(names.iter().map(|name| bit(name)).sum());
+        assert!(actions.without(Actions::OF_ADMIN_API) == Actions::NONE, "these are actions of the admin API");
+        Access {
+            resource: Vec::new(),
+            alias: None,
+            required: vec![actions],
+            performed: actions,
+            prefix: None,
+            delimiter: None,
+        }
+    }
+
+    /// Whether these actions are enough for it.
+    pub(super) fn is_allowed_by(&self, allowed: Actions) -> bool {
+        !self.required.is_empty() && self.required.iter().all(|one| allowed.overlaps(*one))
     }
 
     fn require(&mut self, actions: Actions) {

@@ -3,6 +3,7 @@
 //! This file and those that it uses need nothing of the server, so that the fuzz target `bucket_policy` can include them.
 
 use super::actions::{Access, Actions};
+use super::condition::Peer;
 use super::statement::{self, Statement};
 use crate::blobs::document::{self, Invalid, Object};
 
@@ -26,6 +27,7 @@ pub struct Principal<'a> {
     pub(super) is_manager: bool,
     /// The policy was written for an earlier user with its name.
     pub(super) is_successor: bool,
+    pub(super) peer: Peer,
 }
 
 /// A parsed policy.
@@ -35,7 +37,17 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// Parses the policy of a bucket.
     pub(in crate::blobs) fn parse(text: &[u8]) -> Result<Policy, Invalid> {
+        Policy::parse_with(text, Statement::parse)
+    }
+
+    /// Parses a policy for users.
+    pub(in crate::blobs) fn parse_for_users(text: &[u8]) -> Result<Policy, Invalid> {
+        Policy::parse_with(text, |statement, _| Statement::parse_for_users(statement))
+    }
+
+    fn parse_with(text: &[u8], parse: fn(Object<'_>, bool) -> Result<Statement, Invalid>) -> Result<Policy, Invalid> {
         let value = document::parse(text)?;
         let policy = Object::of(&value, "a policy", &["Version", "Id", "ID", "Statement"])?;
         policy.text("Id").and(policy.text("ID"))?;
@@ -46,18 +58,18 @@ impl Policy {
         };
         policy.member("Statement").ok_or("Statement is missing")?;
         let statements = policy.objects("Statement", statement::MEMBERS)?.into_iter();
-        Ok(Policy { statements: statements.map(|one| Statement::parse(one, has_variables)).collect::<Result<_, _>>()? })
+        Ok(Policy { statements: statements.map(|one| parse(one, has_variables)).collect::<Result<_, _>>()? })
     }
 
     /// Decides about a BLOB command. `operation` is the S3 operation that runs it, or empty.
     pub fn decide(&self, principal: Principal<'_>, args: &[&[u8]], operation: &str) -> Decision {
         let access = Access::of(args, operation);
-        let Principal { name, is_manager, is_successor } = principal;
+        let Principal { name, is_manager, is_successor, peer } = principal;
         let deniable = if is_manager { access.performed.without(Actions::ON_POLICY) } else { access.performed };
         let could_evade = !is_manager && access.performed.overlaps(Actions::ADMINISTRATION);
         let mut allowed = Actions::NONE;
         for statement in self.statements.iter().filter(|statement| statement.names(name)) {
-            let matches = |actions| statement.actions.overlaps(actions) && statement.covers(&access, name);
+            let matches = |actions| statement.actions.overlaps(actions) && statement.covers(&access, name, peer);
             if !statement.allows && (could_evade || matches(deniable)) {
                 return Decision::Deny;
             }
@@ -65,8 +77,7 @@ impl Policy {
                 allowed = allowed.with(statement.actions);
             }
         }
-        let is_allowed = !access.required.is_empty() && access.required.iter().all(|one| allowed.overlaps(*one));
-        if is_allowed { Decision::Allow } else { Decision::Neither }
+        if access.is_allowed_by(allowed) { Decision::Allow } else { Decision::Neither }
     }
 
     /// Whether a statement allows something to everyone.

@@ -1,4 +1,4 @@
-//! Bucket policies: which statements a request matches, and what follows from that.
+//! Policies of buckets and users: which statements a request matches, and what follows from that.
 //!
 //! ```text
 //! a Deny statement matches   ─► refused, whatever the user's ACL rules allow
@@ -9,8 +9,10 @@
 //! |---|---|
 //! | `decision.rs` | parses a policy, and decides about a request |
 //! | `statement.rs` | parses and matches one statement |
+//! | `condition.rs` | its conditions |
 //! | `actions.rs` | the actions, and which of them a command performs |
 //! | `pattern.rs` | wildcards and variables |
+//! | `users.rs` | the policies of a user, to which the rest of this text does not apply |
 //!
 //! Deliberately not here: where a policy is enforced (`../access.rs`).
 //!
@@ -22,12 +24,16 @@
 //! Source: AWS IAM User Guide, "IAM JSON policy reference".
 
 mod actions;
+mod condition;
 mod decision;
 mod pattern;
 mod statement;
+mod users;
 
 pub use actions::implied_subcommands;
+pub use condition::Peer;
 pub use decision::{Decision, Policy, Principal};
+pub use users::{PolicyUser, document_names, find_document};
 
 use super::config::{Cache, ConfigKind, parse_cached};
 use super::{access, versioning};
@@ -35,7 +41,7 @@ use actions::Actions;
 use base::TimeMs;
 use engine::acl::{Account, Deletions};
 use engine::call::Call;
-use engine::error::Error;
+use engine::error::{Error, Limit};
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -43,14 +49,31 @@ thread_local! {
     static CACHE: RefCell<Cache<Policy>> = RefCell::default();
 }
 
+/// The refusal before the feature `user-policies` is enabled.
+pub(super) const LATER: Error = Error::at(
+    Limit::Feature,
+    "ERR policies of users, conditions on the connection, and access keys with . @ or + are available after `larder cluster upgrade`",
+);
+
+pub(super) fn ensure_available(call: &Call<'_>) -> Result<(), Error> {
+    if call.host.has_user_policies() { Ok(()) } else { Err(LATER) }
+}
+
 impl<'a> Principal<'a> {
     /// `policy_since` is the time at which the policy was stored.
-    pub fn new(account: Option<&'a Account>, is_owner: bool, policy_since: TimeMs, deletions: &Deletions) -> Self {
+    pub fn new(
+        account: Option<&'a Account>,
+        is_owner: bool,
+        policy_since: TimeMs,
+        deletions: &Deletions,
+        peer: Peer,
+    ) -> Self {
         let name = account.map(Account::name);
         Principal {
             name,
             is_manager: is_owner || account.is_some_and(|account| !account.is_limited()),
             is_successor: name.is_some_and(|name| deletions.is_of_earlier_user(name, policy_since)),
+            peer,
         }
     }
 }
@@ -77,6 +100,9 @@ impl Policy {
             statement.ensure_about(bucket).map_err(|reason| ConfigKind::Policy.error(&reason))?;
             if statement.needs_versions {
                 versioning::ensure_available(call)?;
+            }
+            if statement.tests_peer() {
+                ensure_available(call)?;
             }
             for name in &statement.users {
                 if users.find(name).is_none() {

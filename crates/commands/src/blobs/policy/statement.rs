@@ -1,6 +1,7 @@
 //! One statement of a policy: how it is written, and which requests it matches.
 
 use super::actions::{Access, Actions};
+use super::condition::{Condition, Peer};
 use super::pattern::{Pattern, Syntax};
 use crate::blobs::document::{self, Invalid, Object};
 use serde_json::Value;
@@ -25,15 +26,6 @@ pub(super) struct Statement {
     resources: Vec<Pattern>,
     excludes_resources: bool,
     conditions: Vec<Condition>,
-}
-
-#[derive(Debug)]
-struct Condition {
-    /// The key is `s3:prefix`, not `s3:delimiter`.
-    is_prefix: bool,
-    is_negated: bool,
-    holds_if_absent: bool,
-    values: Vec<Pattern>,
 }
 
 /// The value of the member `name` or `Not{name}`, and whether it is the latter.
@@ -87,56 +79,42 @@ fn parse_resource(text: &str, has_variables: bool) -> Result<Pattern, Invalid> {
     Pattern::parse(pattern, Syntax { has_wildcards: true, has_variables })
 }
 
-fn parse_conditions(value: &Value, has_variables: bool) -> Result<Vec<Condition>, Invalid> {
-    let mut conditions = Vec::new();
-    for (operator, keys) in value.as_object().ok_or("Condition must be a JSON object")? {
-        let plain = operator.strip_suffix("IfExists");
-        let (has_wildcards, is_negated) = match plain.unwrap_or(operator) {
-            "StringEquals" => (false, false),
-            "StringNotEquals" => (false, true),
-            "StringLike" => (true, false),
-            "StringNotLike" => (true, true),
-            _ => return Err(format!("the condition operator {operator:?} is not supported")),
-        };
-        for (key, values) in keys.as_object().ok_or_else(|| format!("{operator} must be a JSON object"))? {
-            let is_prefix = key.eq_ignore_ascii_case("s3:prefix");
-            if !is_prefix && !key.eq_ignore_ascii_case("s3:delimiter") {
-                return Err(format!("the condition key {key:?} is not supported"));
-            }
-            let parse = |text| Pattern::parse(text, Syntax { has_wildcards, has_variables });
-            let values = document::texts(values, key)?.into_iter().map(parse).collect::<Result<_, _>>()?;
-            conditions.push(Condition {
-                is_prefix,
-                is_negated,
-                holds_if_absent: is_negated || plain.is_some(),
-                values,
-            });
-        }
+fn parse_effect(statement: Object<'_>) -> Result<bool, Invalid> {
+    statement.text("Sid")?;
+    match statement.required_text("Effect")? {
+        "Allow" => Ok(true),
+        "Deny" => Ok(false),
+        _ => Err("Effect must be Allow or Deny".to_owned()),
+    }
+}
+
+/// Returns the resources, and whether they are those of `NotResource`.
+fn parse_resources(statement: Object<'_>, has_variables: bool) -> Result<(Vec<Pattern>, bool), Invalid> {
+    let (resources, excludes) = either(statement, "Resource")?;
+    let resources = document::texts(resources, "Resource")?.into_iter();
+    Ok((resources.map(|text| parse_resource(text, has_variables)).collect::<Result<_, _>>()?, excludes))
+}
+
+fn parse_conditions(statement: Object<'_>, actions: Actions, has_variables: bool) -> Result<Vec<Condition>, Invalid> {
+    let Some(value) = statement.member("Condition") else { return Ok(Vec::new()) };
+    let conditions = Condition::parse_all(value, has_variables)?;
+    if !conditions.iter().all(Condition::is_about_peer) && !actions.overlaps(Actions::LISTINGS) {
+        return Err("s3:prefix and s3:delimiter apply only to listings, and the statement has none".to_owned());
     }
     Ok(conditions)
 }
 
 impl Statement {
     pub(super) fn parse(statement: Object<'_>, has_variables: bool) -> Result<Statement, Invalid> {
-        statement.text("Sid")?;
-        let allows = match statement.required_text("Effect")? {
-            "Allow" => true,
-            "Deny" => false,
-            _ => return Err("Effect must be Allow or Deny".to_owned()),
-        };
+        let allows = parse_effect(statement)?;
         let (principals, excludes_users) = either(statement, "Principal")?;
         if allows && excludes_users {
             return Err("NotPrincipal needs the effect Deny".to_owned());
         }
         let (principals, (actions, needs_versions)) =
             (parse_principals(principals)?, parse_actions(statement, allows)?);
-        let (resources, excludes_resources) = either(statement, "Resource")?;
-        let resources = document::texts(resources, "Resource")?.into_iter();
-        let conditions = statement.member("Condition").map(|value| parse_conditions(value, has_variables));
-        let conditions = conditions.transpose()?.unwrap_or_default();
-        if !conditions.is_empty() && !actions.overlaps(Actions::LISTINGS) {
-            return Err("s3:prefix and s3:delimiter apply only to listings, and the statement has none".to_owned());
-        }
+        let (resources, excludes_resources) = parse_resources(statement, has_variables)?;
+        let conditions = parse_conditions(statement, actions, has_variables)?;
         Ok(Statement {
             allows,
             names_everyone: principals.contains(&"*"),
@@ -144,10 +122,43 @@ impl Statement {
             excludes_users,
             actions,
             needs_versions,
-            resources: resources.map(|text| parse_resource(text, has_variables)).collect::<Result<_, _>>()?,
+            resources,
             excludes_resources,
             conditions,
         })
+    }
+
+    /// Parses a statement of a policy for users. As in MinIO, it ignores `Principal`, and can allow every action.
+    pub(super) fn parse_for_users(statement: Object<'_>) -> Result<Statement, Invalid> {
+        let allows = parse_effect(statement)?;
+        let (names, excludes) = either(statement, "Action")?;
+        let mut actions = Actions::NONE;
+        for name in document::texts(names, "Action")? {
+            actions = actions.with(Actions::parse_for_users(name)?);
+        }
+        let actions = actions.with_versions();
+        // `NotAction` must not make an administrator.
+        let spared = if allows { Actions::OF_ADMIN_API } else { Actions::NONE };
+        let actions = if excludes { Actions::ALL.without(actions).without(spared) } else { actions };
+        let has_resources = actions.without(Actions::OF_ADMIN_API) != Actions::NONE;
+        let (resources, excludes_resources) =
+            if has_resources { parse_resources(statement, true)? } else { (Vec::new(), false) };
+        Ok(Statement {
+            allows,
+            names_everyone: true,
+            users: Vec::new(),
+            excludes_users: false,
+            actions,
+            needs_versions: false,
+            resources,
+            excludes_resources,
+            conditions: parse_conditions(statement, actions, true)?,
+        })
+    }
+
+    /// Whether it has a condition that needs the feature `user-policies`.
+    pub(super) fn tests_peer(&self) -> bool {
+        self.conditions.iter().any(Condition::is_about_peer)
     }
 
     /// Refuses resources of other buckets, and a Deny statement that could never match.
@@ -172,14 +183,10 @@ impl Statement {
     }
 
     /// Whether the resources and the conditions match.
-    pub(super) fn covers(&self, access: &Access<'_>, user: Option<&[u8]>) -> bool {
-        let any_matches = |patterns: &[Pattern], text: &[u8]| patterns.iter().any(|one| one.matches(text, user));
-        let holds = |condition: &Condition| {
-            let value = if condition.is_prefix { access.prefix } else { access.delimiter };
-            value.map_or(condition.holds_if_absent, |value| {
-                any_matches(&condition.values, value) != condition.is_negated
-            })
-        };
-        any_matches(&self.resources, &access.resource) != self.excludes_resources && self.conditions.iter().all(holds)
+    pub(super) fn covers(&self, access: &Access<'_>, user: Option<&[u8]>, peer: Peer) -> bool {
+        let mut names = [Some(&access.resource), access.alias.as_ref()].into_iter().flatten();
+        let is_listed = names.any(|name| self.resources.iter().any(|one| one.matches(name, user)));
+        (is_listed != self.excludes_resources || access.performed.overlaps(Actions::OF_ADMIN_API))
+            && self.conditions.iter().all(|condition| condition.holds(access, user, peer))
     }
 }

@@ -171,6 +171,7 @@ impl Dispatcher<'_> {
         call.imports = session.imports;
         call.is_primary = session.is_primary;
         call.is_exact = session.is_exact;
+        call.is_secure = session.is_secure;
         call.debugs = session.debugs.is_some() && self.executor.stays;
         call.ignores_memory_limit = self.executor.ignores_memory_limit;
         call.ignores_quota = session.ignores_database_quota;

@@ -39,6 +39,7 @@ impl Executor {
         let (client, mut session) =
             (server.clients.unregistered_at(id, self.client.address()), Session::new(id, server.host().users()));
         session.s3_request.clone_from(&self.session.s3_request);
+        session.is_secure = self.session.is_secure;
         let mut executor = Executor::with(server, client, session, self.origin);
         executor.calls_leader = true;
         executor.is_abandoned = self.is_abandoned;

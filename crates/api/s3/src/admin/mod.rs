@@ -1,0 +1,198 @@
+//! The users and policies of MinIO's admin API, under `/minio/admin/v3/` and `/minio/admin/v4/` (ADR 0084).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `users.rs` | `mc admin user` |
+//! | `policies.rs` | `mc admin policy` |
+//! | `request.rs` | what these handlers read from a request, and their errors |
+//! | `cipher.rs` | the encryption of bodies |
+//!
+//! Deliberately not here: groups, service accounts, and everything about servers and disks.
+//!
+//! Invariants:
+//! - A request needs the root key, a user with all permissions, or a policy with its action.
+//! - It changes only users with the rule `s3-user`, and gives them no password and no command. So it opens no other protocol.
+
+mod cipher;
+mod policies;
+mod request;
+mod users;
+
+use crate::api::Api;
+use crate::query::Query;
+use commands::blobs::policy::{Decision, PolicyUser};
+use hyper::header::{CONTENT_TYPE, HeaderValue, USER_AGENT};
+use hyper::http::Extensions;
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, Uri};
+use request::AdminRequest;
+use s3s::route::S3Route;
+use s3s::{Body, S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use serde_json::json;
+use std::sync::Arc;
+
+/// Larger than any valid policy.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Clone, Copy)]
+enum Operation {
+    AddUser,
+    RemoveUser,
+    SetUserStatus,
+    GetUser,
+    ListUsers,
+    AddPolicy,
+    RemovePolicy,
+    GetPolicy,
+    ListPolicies,
+    Attach,
+    Detach,
+    SetPolicies,
+}
+
+/// The rest of a path after the version of the API.
+fn endpoint(parts: &Parts) -> Option<&str> {
+    Some(parts.uri.path().strip_prefix("/minio/admin/v")?.split_once('/')?.1)
+}
+
+fn is_from_madmin(parts: &Parts) -> bool {
+    parts.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).is_some_and(|agent| agent.contains("madmin-go"))
+}
+
+/// Whether MinIO's own client asks for a part of the API that is not here.
+pub fn is_unsupported(parts: &Parts) -> bool {
+    endpoint(parts).is_some() && is_from_madmin(parts) && Operation::of(parts).is_none()
+}
+
+impl Operation {
+    fn of(parts: &Parts) -> Option<Operation> {
+        Some(match (endpoint(parts)?, parts.method.as_str()) {
+            ("add-user", "PUT") => Operation::AddUser,
+            ("remove-user", "DELETE") => Operation::RemoveUser,
+            ("set-user-status", "PUT") => Operation::SetUserStatus,
+            ("user-info", "GET") => Operation::GetUser,
+            ("list-users", "GET") => Operation::ListUsers,
+            ("add-canned-policy", "PUT") => Operation::AddPolicy,
+            ("remove-canned-policy", "DELETE") => Operation::RemovePolicy,
+            ("info-canned-policy", "GET") => Operation::GetPolicy,
+            ("list-canned-policies", "GET") => Operation::ListPolicies,
+            ("idp/builtin/policy/attach", "POST") => Operation::Attach,
+            ("idp/builtin/policy/detach", "POST") => Operation::Detach,
+            ("set-user-or-group-policy", "PUT") => Operation::SetPolicies,
+            _ => return None,
+        })
+    }
+
+    /// The actions of which a policy must allow one.
+    fn actions(self, query: &Query) -> &'static [&'static str] {
+        match self {
+            Operation::AddUser => &["CreateUser"],
+            Operation::RemoveUser => &["DeleteUser"],
+            Operation::SetUserStatus if query.get("status") == Some("enabled") => &["EnableUser"],
+            Operation::SetUserStatus => &["DisableUser"],
+            Operation::GetUser => &["GetUser"],
+            Operation::ListUsers => &["ListUsers"],
+            Operation::AddPolicy => &["CreatePolicy"],
+            Operation::RemovePolicy => &["DeletePolicy"],
+            Operation::GetPolicy => &["GetPolicy"],
+            Operation::ListPolicies => &["ListUserPolicies"],
+            Operation::Attach | Operation::Detach | Operation::SetPolicies => {
+                &["AttachUserOrGroupPolicy", "UpdatePolicyAssociation"]
+            }
+        }
+    }
+
+    /// Returns the body of the response.
+    async fn run(self, request: &AdminRequest<'_>) -> S3Result<Vec<u8>> {
+        match self {
+            Operation::AddUser => users::add(request).await,
+            Operation::RemoveUser => users::remove(request).await,
+            Operation::SetUserStatus => users::set_status(request).await,
+            Operation::GetUser => users::get(request),
+            Operation::ListUsers => users::list(request).await,
+            Operation::AddPolicy => policies::add(request).await,
+            Operation::RemovePolicy => policies::remove(request).await,
+            Operation::GetPolicy => policies::get(request),
+            Operation::ListPolicies => Ok(policies::list(request)),
+            Operation::Attach => policies::change(request, true).await,
+            Operation::Detach => policies::change(request, false).await,
+            Operation::SetPolicies => policies::replace(request).await,
+        }
+    }
+}
+
+/// The route for one request. `s3s` calls it after it has verified the signature.
+pub struct AdminRoute {
+    api: Arc<Api>,
+    operation: Operation,
+}
+
+impl AdminRoute {
+    /// The route of a request to this API. If the bucket `minio` exists, other clients than MinIO's own address its objects.
+    pub async fn of(api: &Arc<Api>, parts: &Parts) -> Option<AdminRoute> {
+        let operation = Operation::of(parts).filter(|_| !api.is_virtual_hosted(&parts.headers))?;
+        let is_absent = |error: S3Error| *error.code() == S3ErrorCode::NoSuchBucket;
+        let is_admin = is_from_madmin(parts) || api.settings("minio").await.is_err_and(is_absent);
+        is_admin.then(|| AdminRoute { api: Arc::clone(api), operation })
+    }
+
+    async fn authorize(&self, request: &S3Request<Body>, query: &Query) -> S3Result<()> {
+        let api = &self.api;
+        api.check_development_host(&request.headers)?;
+        if api.requester().has_test_key() {
+            api.check_page("Admin", &request.method, &request.headers).await?;
+        }
+        api.ensure_slot()?;
+        let requester = api.requester();
+        let is_allowed = requester.account().is_some_and(|account| {
+            let user = PolicyUser { users: api.server.host().users(), account, peer: api.peer };
+            match user.decide_admin(self.operation.actions(query)) {
+                Decision::Neither => !account.is_limited(),
+                decision => decision == Decision::Allow,
+            }
+        });
+        if !is_allowed {
+            return Err(s3_error!(AccessDenied, "this needs the root key, or a policy such as consoleAdmin"));
+        }
+        if !api.server.host().has_user_policies() {
+            return Err(s3_error!(NotImplemented, "users and policies are available after `larder cluster upgrade`"));
+        }
+        api.begin_operation("Admin").await;
+        Ok(())
+    }
+
+    async fn respond(&self, mut request: S3Request<Body>) -> S3Result<Vec<u8>> {
+        let Some(credentials) = request.credentials.take() else {
+            return Err(s3_error!(AccessDenied, "the admin API needs a signed request"));
+        };
+        let query = Query::of(&request.uri)?;
+        self.authorize(&request, &query).await?;
+        let body = request.input.store_all_limited(BODY_BYTES_MAX).await;
+        let body = body.map_err(|error| s3_error!(InvalidRequest, "the body cannot be read: {error}"))?;
+        self.operation.run(&AdminRequest { api: &self.api, query, body, secret: credentials.secret_key }).await
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Route for AdminRoute {
+    fn is_match(&self, _: &Method, _: &Uri, _: &HeaderMap, _: &mut Extensions) -> bool {
+        true
+    }
+
+    /// [`AdminRoute::authorize`] checks the permissions, so that a refusal is JSON, too.
+    async fn check_access(&self, _: &mut S3Request<Body>) -> S3Result<()> {
+        Ok(())
+    }
+
+    async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+        let error = match self.respond(request).await {
+            Ok(body) => return Ok(S3Response::new(Body::from(body))),
+            Err(error) => error,
+        };
+        let body = json!({"Code": error.code().as_str(), "Message": error.message().unwrap_or_default()});
+        let mut response = S3Response::new(Body::from(body.to_string()));
+        response.status = error.status_code().or(Some(hyper::StatusCode::INTERNAL_SERVER_ERROR));
+        response.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        Ok(response)
+    }
+}

@@ -1,0 +1,83 @@
+//! An authorized request to the admin API: its parameters, its encrypted bodies, and the user that it names.
+
+use super::cipher;
+use crate::api::{Api, bad_request};
+use crate::query::Query;
+use engine::acl::{User, Users};
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use s3s::auth::SecretKey;
+use s3s::{S3Error, S3Result, s3_error};
+use serde_json::Value;
+use service::executor::root;
+use std::sync::Arc;
+
+/// The code of an error for which MinIO has no better one.
+pub(super) const INVALID: &str = "XMinioAdminInvalidArgument";
+
+pub(super) struct AdminRequest<'r> {
+    pub(super) api: &'r Api,
+    pub(super) query: Query,
+    pub(super) body: Bytes,
+    /// The secret that has signed it. It also encrypts bodies.
+    pub(super) secret: SecretKey,
+}
+
+/// An error with status 404 and one of MinIO's codes.
+pub(super) fn not_found(code: &'static str, message: String) -> S3Error {
+    let mut error = bad_request(code, message);
+    error.set_status_code(StatusCode::NOT_FOUND);
+    error
+}
+
+impl AdminRequest<'_> {
+    pub(super) fn users(&self) -> &Users {
+        self.api.server.host().users()
+    }
+
+    pub(super) fn parameter(&self, name: &str) -> S3Result<&str> {
+        self.query.get(name).ok_or_else(|| bad_request(INVALID, format!("the parameter {name} is missing")))
+    }
+
+    /// The user with this name, if there is one.
+    ///
+    /// # Errors
+    /// This API may not manage it.
+    pub(super) fn find_user(&self, name: &str) -> S3Result<Option<Arc<User>>> {
+        match self.users().find(name.as_bytes()).map(|account| account.user()) {
+            Some(user) if !user.policies().is_managed() => Err(s3_error!(
+                AccessDenied,
+                "the user {name:?} belongs to ACL SETUSER; the rule s3-user lets the admin API manage it"
+            )),
+            user => Ok(user),
+        }
+    }
+
+    /// As [`AdminRequest::find_user`], for a user that must exist.
+    pub(super) fn user(&self, name: &str) -> S3Result<Arc<User>> {
+        self.find_user(name)?.ok_or_else(|| not_found("XMinioAdminNoSuchUser", format!("there is no user {name:?}")))
+    }
+
+    /// Runs a command with all permissions, and returns the empty body of a response.
+    pub(super) async fn run(&self, args: &[&str]) -> S3Result<Vec<u8>> {
+        let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
+        self.api.call_as(root(), &args).await.map(|_| Vec::new())
+    }
+
+    /// The JSON in the encrypted body.
+    pub(super) async fn decrypt(&self) -> S3Result<Value> {
+        let text = cipher::decrypt(self.secret.expose(), &self.body).await;
+        let value = text.and_then(|text| serde_json::from_slice(&text).ok());
+        value.ok_or_else(|| {
+            bad_request("XMinioAdminConfigBadJSON", "the body is not JSON that the secret has encrypted")
+        })
+    }
+
+    /// The encrypted body of a response.
+    pub(super) async fn encrypt(&self, value: &Value) -> S3Result<Vec<u8>> {
+        let mut random = [0; cipher::RANDOM_BYTES];
+        self.api.server.host().fill_secret(&mut random);
+        let body = cipher::encrypt(self.secret.expose(), &random, value.to_string().as_bytes()).await;
+        body.ok_or_else(|| s3_error!(ServiceUnavailable, "the response cannot be encrypted now"))
+    }
+}

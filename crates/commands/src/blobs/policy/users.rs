@@ -1,0 +1,112 @@
+//! The policies that are attached to a user, and the built-in ones (ADR 0084). They apply to the S3 API.
+//!
+//! Invariant: a policy that is missing, or that this release cannot read, denies everything. It may have been the one with the
+//! Deny statements.
+//!
+//! Source: behaviour of MinIO's release 2025-01-20.
+
+use super::actions::{Access, Actions};
+use super::condition::Peer;
+use super::decision::{Decision, Policy};
+use crate::blobs::config::{Cache, parse_cached};
+use engine::acl::{Account, Users};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+thread_local! {
+    static CACHE: RefCell<Cache<Policy>> = RefCell::default();
+}
+
+/// A document with these statements.
+macro_rules! document {
+    ($($statement:literal),+) => { concat!(r#"{"Version":"2012-10-17","Statement":["#, $($statement),+, "]}") };
+}
+
+/// The policies that exist without USERPOLICY SET.
+const BUILT_IN: [(&str, &str); 5] = [
+    (
+        "consoleAdmin",
+        document!(
+            r#"{"Effect":"Allow","Action":["admin:*"]},"#,
+            r#"{"Effect":"Allow","Action":["s3:*"],"Resource":["arn:aws:s3:::*"]}"#
+        ),
+    ),
+    ("diagnostics", document!(r#"{"Effect":"Allow","Action":["admin:ServerInfo"]}"#)),
+    (
+        "readonly",
+        document!(
+            r#"{"Effect":"Allow","Action":["s3:GetBucketLocation","s3:GetObject"],"Resource":["arn:aws:s3:::*"]}"#
+        ),
+    ),
+    ("readwrite", document!(r#"{"Effect":"Allow","Action":["s3:*"],"Resource":["arn:aws:s3:::*"]}"#)),
+    ("writeonly", document!(r#"{"Effect":"Allow","Action":["s3:PutObject"],"Resource":["arn:aws:s3:::*"]}"#)),
+];
+
+/// The document of a policy for users. A stored one replaces a built-in one.
+pub fn find_document(users: &Users, name: &[u8]) -> Option<Arc<[u8]>> {
+    let built_in = || BUILT_IN.iter().find(|(own, _)| own.as_bytes() == name).map(|(_, text)| text.as_bytes().into());
+    users.policies().find(name).or_else(built_in)
+}
+
+/// The names of all policies for users.
+pub fn document_names(users: &Users) -> BTreeSet<Vec<u8>> {
+    BUILT_IN.iter().map(|(name, _)| name.as_bytes().to_vec()).chain(users.policies().names()).collect()
+}
+
+/// A user with its connection.
+#[derive(Clone, Copy)]
+pub struct PolicyUser<'u> {
+    /// All users, with the stored policies.
+    pub users: &'u Users,
+    /// The user.
+    pub account: &'u Account,
+    /// Its connection.
+    pub peer: Peer,
+}
+
+impl PolicyUser<'_> {
+    /// What the user's policies say about a BLOB command. `operation` is the S3 operation that runs it.
+    pub fn decide(self, args: &[&[u8]], operation: &str) -> Decision {
+        self.decide_about(|| Access::for_users(args, operation))
+    }
+
+    /// What they say about a request to MinIO's admin API, which any of these actions allows.
+    pub fn decide_admin(self, actions: &[&str]) -> Decision {
+        self.decide_about(|| Access::of_admin_api(actions))
+    }
+
+    fn decide_about<'a>(self, access: impl FnOnce() -> Access<'a>) -> Decision {
+        let user = self.account.user();
+        if user.policies().names().next().is_none() {
+            return Decision::Neither;
+        }
+        let (access, mut allowed) = (access(), Actions::NONE);
+        for name in user.policies().names() {
+            let text = find_document(self.users, name.as_bytes());
+            let Some(Ok(policy)) = text.map(|text| parse_cached(&CACHE, &text, Policy::parse_for_users)) else {
+                return Decision::Deny;
+            };
+            for statement in policy.statements.iter().filter(|one| one.actions.overlaps(access.performed)) {
+                match (statement.covers(&access, Some(self.account.name()), self.peer), statement.allows) {
+                    (false, _) => {}
+                    (true, false) => return Decision::Deny,
+                    (true, true) => allowed = allowed.with(statement.actions),
+                }
+            }
+        }
+        if access.is_allowed_by(allowed) { Decision::Allow } else { Decision::Neither }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_built_in_policies_are_valid() {
+        for (name, text) in BUILT_IN {
+            assert!(Policy::parse_for_users(text.as_bytes()).is_ok(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! The policies of users for the S3 API: the rules that attach them, and their documents (ADR 0084).
+//!
+//! ```text
+//! s3-user             MinIO's admin API may manage the user
+//! s3-policy=NAME      attaches a policy, and implies `s3-user`
+//! s3-nopolicy=NAME    detaches it
+//! ```
+//! Releases without the feature `user-policies` cannot read these rules.
+//!
+//! Deliberately not here: what a document means (`commands::blobs::policy`). These rules allow no command.
+
+use super::catalog::Changes;
+use parking_lot::RwLock;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The beginning of each of these rules.
+pub const S3_RULE_PREFIX: &[u8] = b"s3-";
+/// The prefix of the rows of the catalog that have the documents.
+pub(super) const POLICY_ROW: &[u8] = b"policy/";
+const NAME_BYTES_MAX: usize = 128;
+
+/// Whether this can name a policy. A rule has no white space, quote or parenthesis, and MinIO separates names with commas.
+pub fn is_policy_name(name: &[u8]) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.iter().all(|byte| byte.is_ascii_graphic() && !b",()\"'\\".contains(byte))
+}
+
+/// The names of a user's policies. `None` without the rule `s3-user`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AttachedPolicies(Option<BTreeSet<String>>);
+
+impl AttachedPolicies {
+    /// Whether MinIO's admin API may manage the user.
+    pub fn is_managed(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// The names, sorted.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().flatten().map(String::as_str)
+    }
+
+    /// Whether the policy with this name is attached.
+    pub fn has(&self, name: &[u8]) -> bool {
+        self.names().any(|own| own.as_bytes() == name)
+    }
+
+    /// Applies one rule. Returns `None` if it is malformed.
+    pub(super) fn apply(&mut self, rule: &[u8]) -> Option<()> {
+        let rule = str::from_utf8(rule.strip_prefix(S3_RULE_PREFIX)?).ok()?;
+        match rule.split_once('=').filter(|(_, name)| is_policy_name(name.as_bytes())) {
+            None if rule == "user" => _ = self.0.get_or_insert_default(),
+            Some(("policy", name)) => _ = self.0.get_or_insert_default().insert(name.to_owned()),
+            Some(("nopolicy", name)) => _ = self.0.as_mut().map(|names| names.remove(name)),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// The rules that attach these policies.
+    pub(super) fn rules(&self) -> Vec<String> {
+        let mark = self.is_managed().then(|| "s3-user".to_owned());
+        mark.into_iter().chain(self.names().map(|name| format!("s3-policy={name}"))).collect()
+    }
+}
+
+/// The documents that the catalog has, by name.
+#[derive(Debug, Default)]
+pub struct PolicyDocuments(RwLock<BTreeMap<Vec<u8>, Arc<[u8]>>>);
+
+impl PolicyDocuments {
+    /// The document with this name.
+    pub fn find(&self, name: &[u8]) -> Option<Arc<[u8]>> {
+        self.0.read().get(name).cloned()
+    }
+
+    /// All names, sorted.
+    pub fn names(&self) -> Vec<Vec<u8>> {
+        self.0.read().keys().cloned().collect()
+    }
+
+    /// Follows changes of the catalog.
+    pub(super) fn enforce(&self, changes: &Changes) {
+        let mut documents = self.0.write();
+        for (name, text) in changes.iter().filter_map(|(row, text)| Some((row.strip_prefix(POLICY_ROW)?, text))) {
+            match text {
+                Some(text) => documents.insert(name.to_vec(), text[..].into()),
+                None => documents.remove(name),
+            };
+        }
+    }
+}

@@ -1,0 +1,115 @@
+"""`mc admin user` and `mc admin policy`, compared with MinIO and in a cluster."""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from tests.harness import ROOT, free_port, wait_until
+from tests.harness.buckets import policy, statement
+from tests.harness.programs import has_mc
+from tests.harness.s3_requests import error_of
+from tests.harness.s3_server import KEY, SECRET, RootKeyServer, s3_client
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(not (has_mc() and shutil.which("minio")), reason="MinIO and its client mc are not installed"),
+]
+
+# `root` has the root key, and `app` the user's.
+STEPS = """
+mb root/box root/other; cp file root/box/a; ls app/box
+admin user add root app app-secret; admin user add root app short; admin user add root $KEY app-secret; cat app/box/a
+admin policy attach root readonly --user app; admin policy attach root readonly --user app; admin user info root app
+cat app/box/a; ls app; ls app/box; cp file app/box/b; admin user list app
+admin policy attach root writeonly --user app; admin policy detach root readonly --user app; cp file app/box/b; cat app/box/a
+admin policy attach root absent --user app; admin policy attach root readonly --user nobody
+admin policy create root own own.json; admin policy create root own file; admin policy attach root own --user app
+admin policy detach root writeonly --user app; admin policy detach root writeonly --user app; admin policy remove root own
+ls app; ls app/box; ls app/other; cp file app/other/b; cp large app/box/large; rm app/box/b; mb app/third
+version enable app/box; anonymous set download app/box; ilm rule add app/box --expire-days 7; admin user list root
+admin user disable root app; cat app/box/a; admin user list root; admin user enable root app; cat app/box/a
+admin user add root app new-secret; cat app/box/a; admin user add root app app-secret; cat app/box/a
+admin policy attach root consoleAdmin --user app; admin user add app a.b@example.test its-secret; admin user disable app app
+admin user list app; admin policy info root absent; admin policy list root
+admin user remove root app; admin user remove root app; ls app/box; admin user add root app app-secret; ls app/box
+admin policy remove root own; admin policy list root
+"""
+# What differs from one run to the next, or depends on the server.
+KEPT_MEMBERS = ("status", "accessKey", "policyName", "userStatus", "policy", "key")
+
+
+def environment(home, port):
+    logins = {"root": f"{KEY}:{SECRET}", "larder": f"{KEY}:{SECRET}", "app": "app:app-secret"}
+    hosts = {f"MC_HOST_{alias}": f"http://{login}@127.0.0.1:{port}" for alias, login in logins.items()}
+    return {"PATH": os.environ["PATH"], "HOME": str(home), "MC_UPDATE": "off", "KEY": KEY} | hosts
+
+
+def run(home, port, script):
+    options = {"env": environment(home, port), "cwd": home, "capture_output": True, "text": True}
+    return subprocess.run(["sh", "-ec", script], check=False, **options)
+
+
+def transcript(home, port):
+    home.mkdir()
+    (home / "file").write_text("text\n")
+    (home / "large").write_bytes(bytes(70 << 20))
+    (home / "own.json").write_text(policy(statement("Allow", "*", "*", "box/*")))
+    found = []
+    for step in re.split(r"; |\n", STEPS.strip()):
+        done = run(home, port, f"mc --json {step}")
+        lines = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{") and not done.returncode]
+        found.append((step, done.returncode, sorted(str([line.get(name) for name in KEPT_MEMBERS]) for line in lines)))
+    return found
+
+
+@contextlib.contextmanager
+def minio(home):
+    port = free_port()
+    variables = {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET, "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
+    command = ["minio", "server", "--quiet", "--address", f"127.0.0.1:{port}", home / "minio-data"]
+    with subprocess.Popen(command, env=environment(home, port) | variables, stdout=subprocess.DEVNULL) as process:
+        try:
+            wait_until(lambda: run(home, port, "mc admin user list root").returncode == 0, "MinIO serves")
+            yield port
+        finally:
+            process.kill()
+
+
+def test_each_step_ends_as_it_does_with_minio(start_server, tmp_path):
+    with minio(tmp_path) as port:
+        expected = transcript(tmp_path / "expected", port)
+    assert {status for _, status, _ in expected} == {0, 1}
+    found = transcript(tmp_path / "found", start_server(kind=RootKeyServer).s3_port)
+    assert [(one, other) for one, other in zip(found, expected, strict=True) if one != other] == []
+
+
+def test_a_list_of_users_can_have_several_fragments(start_server):
+    server = start_server(kind=RootKeyServer)
+    with server.connect() as client:
+        client.pipeline([("ACL", "SETUSER", f"user{number:099}", "s3-policy=readonly") for number in range(300)])
+    assert len(run(server.home, server.s3_port, "mc admin user list root").stdout.splitlines()) == 300
+
+
+@pytest.mark.elections
+def test_the_user_of_the_manual_works_on_every_node_and_after_a_failover(start_cluster, tmp_path):
+    cluster = start_cluster("--s3-root-user", KEY, "--s3-root-password", SECRET, "--s3-buckets", "uploads", s3=True)
+    [script] = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/s3-users.md").read_text(), re.DOTALL)
+    done = run(tmp_path, cluster.follower().s3_port, script)
+    assert done.returncode == 0, done.stderr
+
+    def write(node, bucket):
+        return error_of(s3_client(node.s3_port, "shop", "its-long-secret").put_object, Bucket=bucket, Key="a")
+
+    for node in cluster.nodes:
+        assert [write(node, "uploads"), write(node, "other")] == [None, "AccessDenied"]
+    leader = cluster.leader()
+    leader.kill()
+    first, second = (node for node in cluster.nodes if node is not leader)
+    wait_until(lambda: write(first, "uploads") is None, "the user writes again")
+    wait_until(lambda: run(tmp_path, first.s3_port, "mc admin user disable root shop").returncode == 0)
+    assert write(second, "uploads") == "InvalidAccessKeyId"

@@ -1,0 +1,207 @@
+"""The policies of users, and the parts of MinIO's admin API that need no encryption. `test_mc_admin.py` has the others."""
+
+import itertools
+import json
+
+import pytest
+
+from tests.harness import Refused, wait_until
+from tests.harness.buckets import configure, notification, policy, statement
+from tests.harness.features import start_pending_cluster, upgrade
+from tests.harness.s3_requests import error_of, send, send_signed
+from tests.harness.s3_server import SECRET, RootKeyServer
+from tests.harness.versions import ENABLED
+
+DENIED = "AccessDenied"
+numbers = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def server():
+    with RootKeyServer("--s3-buckets", "box,other") as server:
+        server.start()
+        server.call("BLOB", "PUT", "box", "a", "value")
+        yield server
+
+
+def allow(action, resource, **more):
+    return statement("Allow", "*", action, resource, **more)
+
+
+def deny(action, resource, **more):
+    return statement("Deny", "*", action, resource, **more)
+
+
+def user_with(server, *policies, rules=""):
+    """Returns the name and the client of a new user. A policy is a name, or a statement that becomes one."""
+    user, names = f"user.{next(numbers)}@example.test", []
+    for one in policies:
+        names.append(one if isinstance(one, str) else f"policy{next(numbers)}")
+        assert isinstance(one, str) or server.call("USERPOLICY", "SET", names[-1], policy(one)) == b"OK"
+    assert server.call("ACL", "SETUSER", user, "on", "s3-user", *rules.split(), *(f"s3-policy={name}" for name in names)) == b"OK"
+    assert server.call("ACCESSKEY", "ADD", user, user, SECRET) == [user.encode(), SECRET.encode()]
+    return user, server.client(user)
+
+
+def abilities(s3, bucket="box"):
+    calls = {
+        "get": (s3.get_object, {"Key": "a"}),
+        "put": (s3.put_object, {"Key": "new", "Body": b"x"}),
+        "delete": (s3.delete_object, {"Key": "new"}),
+        "list": (s3.list_objects_v2, {}),
+        "create": (s3.create_bucket, {}),
+        "configure": (s3.delete_bucket_lifecycle, {}),
+    }
+    return " ".join(name for name, (call, more) in calls.items() if error_of(call, Bucket=bucket, **more) != DENIED)
+
+
+def admin(server, method, endpoint, body=b"", **signer):
+    reply = send_signed(server, method, f"/minio/admin/v3/{endpoint}", body, **signer)
+    return reply.json()["Code"] if reply.status != 200 else reply.body and reply.json()
+
+
+@pytest.mark.parametrize(
+    ("policies", "expected"),
+    [
+        ([], ""),
+        (["diagnostics"], ""),
+        (["readonly"], "get"),
+        (["writeonly"], "put"),
+        (["readonly", "writeonly"], "get put"),
+        (["readwrite"], "get put delete list create configure"),
+        ([allow("*", "box/*")], "get put delete list create configure"),
+        ([allow("*", "box")], "list create configure"),
+        ([allow("*", "other other/* bo/*")], ""),
+        (["readwrite", deny("Delete* Put*", "box/new")], "get list create configure"),
+        (["readwrite", deny("*", "*", Condition={"Bool": {"aws:SecureTransport": False}})], ""),
+        ([allow("GetObject", "*", Condition={"IpAddress": {"aws:SourceIp": "127.0.0.0/8"}})], "get"),
+        (["readwrite", "missing"], ""),
+    ],
+)
+def test_what_policies_allow(server, policies, expected):
+    assert abilities(user_with(server, *policies)[1]) == expected
+
+
+def test_a_deny_of_the_user_or_the_bucket_overrides_everything_else(server):
+    assert abilities(user_with(server, deny("*", "box/*"), rules="~* +@all")[1]) == ""
+    user, s3 = user_with(server, "readwrite")
+    s3.create_bucket(Bucket="guarded")
+    configure(server, "guarded", "POLICY", policy(statement("Deny", user, "PutObject", "guarded/*")))
+    assert abilities(s3, "guarded") == "get delete list create configure"
+
+
+def test_policies_open_no_other_protocol_and_no_queue(server):
+    user, s3 = user_with(server, "consoleAdmin")
+    assert str(server.call("AUTH", user, SECRET)).startswith("WRONGPASS")
+    events = {"QueueConfigurations": [notification("jobs", "s3:ObjectCreated:*")]}
+    assert error_of(s3.put_bucket_notification_configuration, Bucket="box", NotificationConfiguration=events) == DENIED
+    server.call("ACL", "SETUSER", user, ">password")
+    with server.connect(user, "password") as client:
+        assert str(client.call("BLOB", "GET", "box", "a")).startswith("NOPERM")
+
+
+def test_a_user_sees_the_buckets_that_it_may_list(server):
+    def names(*policies):
+        s3 = user_with(server, *policies)[1]
+        return error_of(s3.list_buckets) or {one["Name"] for one in s3.list_buckets()["Buckets"]} & {"box", "other"}
+
+    assert [names("readonly"), names(allow("ListAllMyBuckets", "*"))] == [{"box", "other"}] * 2
+    assert [names(allow("ListBucket", "box")), names("writeonly"), names()] == [{"box"}, DENIED, DENIED]
+
+
+def test_a_policy_can_give_each_user_its_own_folder(server):
+    listing = allow("ListBucket", "box", Condition={"StringLike": {"s3:prefix": "${aws:username}/*"}})
+    user, s3 = user_with(server, listing, allow("PutObject", "box/${aws:username}/*"))
+    assert [error_of(s3.put_object, Bucket="box", Key=f"{name}/a") for name in (user, "ann")] == [None, DENIED]
+    assert [error_of(s3.list_objects_v2, Bucket="box", Prefix=f"{name}/") for name in (user, "")] == [None, DENIED]
+    assert error_of(s3.copy_object, Bucket="box", Key=f"{user}/b", CopySource="box/a") == DENIED
+    assert error_of(s3.put_object, Bucket="box", Key=f"{user}/c", ACL="public-read") == DENIED
+
+
+def test_versions_locks_and_the_configuration_of_a_bucket(server):
+    s3, target = user_with(server, "readwrite")[1], {"Bucket": "vault", "Key": "a"}
+    creator = user_with(server, allow("CreateBucket", "*"))[1]
+    for options in ({"ObjectLockEnabledForBucket": True}, {"ACL": "public-read-write"}):
+        assert error_of(creator.create_bucket, Bucket="vault", **options) == DENIED
+    s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+    s3.put_bucket_versioning(Bucket="vault", VersioningConfiguration=ENABLED)
+    s3.put_bucket_policy(Bucket="vault", Policy=policy(allow("GetObject", "vault/public/*")))
+    rule = {"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 9}}
+    s3.put_bucket_lifecycle_configuration(Bucket="vault", LifecycleConfiguration={"Rules": [rule]})
+    locks = [{"ObjectLockMode": mode, "ObjectLockRetainUntilDate": "2099-01-01"} for mode in ("GOVERNANCE", "COMPLIANCE")]
+    governed, complying = (s3.put_object(**target, **lock)["VersionId"] for lock in locks)
+    assert error_of(user_with(server, "readonly")[1].get_object, **target, VersionId=governed) is None
+    target["BypassGovernanceRetention"] = True
+    for policies in ([allow("DeleteObject", "*")], ["readwrite", deny("DeleteObjectVersion", "*")]):
+        assert error_of(user_with(server, *policies)[1].delete_object, **target, VersionId=governed) == DENIED
+    assert [error_of(s3.delete_object, **target, VersionId=one) for one in (complying, governed)] == [DENIED, None]
+
+
+def test_an_invalid_policy_changes_nothing(server):
+    good = allow("GetObject RestoreObject", "box/*")
+    assert admin(server, "PUT", "add-canned-policy?name=kept", policy(good).encode()) == b""
+    bad = [{"Action": "s3:GetObjects"}, {"Resource": "box"}, {"Condition": {"StringLike": {"jwt:sub": "*"}}}]
+    for text in ["{", "{}", policy(*[good] * 200), *(policy(good | change) for change in bad)]:
+        assert admin(server, "PUT", "add-canned-policy?name=kept", text.encode()) == "MalformedPolicy", text[:200]
+    assert admin(server, "PUT", "add-canned-policy?name=a%20b", policy(good).encode()) == "InvalidArgument"
+    assert admin(server, "PUT", "add-canned-policy?name=kept", b" " * 100_000) == "InvalidRequest"
+    assert admin(server, "GET", "info-canned-policy?name=kept") == json.loads(policy(good))
+    for rule in ("s3-policy=", "s3-policy=a,b", "s3-users"):
+        assert isinstance(server.call("ACL", "SETUSER", "never", rule), Refused)
+
+
+def test_a_changed_policy_applies_at_once_and_after_a_crash(start_server):
+    server = start_server("--s3-buckets box", kind=RootKeyServer)
+    server.call("USERPOLICY", "SET", "app", policy(allow("PutObject", "*")))
+    user, s3 = user_with(server, "app", "readonly")
+    server.call("USERPOLICY", "SET", "app", policy(allow("ListBucket", "*")))
+    assert abilities(s3) == "get list"
+    assert admin(server, "DELETE", "remove-canned-policy?name=app") == "InvalidArgument"
+    server.kill()
+    server.start()
+    assert abilities(server.client(user)) == "get list"
+    assert server.call("ACL", "GETUSER", user)[-2:] == [b"s3", b"s3-user s3-policy=app s3-policy=readonly"]
+    assert admin(server, "PUT", f"set-user-or-group-policy?policyName=writeonly&userOrGroup={user}&isGroup=false") == b""
+    assert admin(server, "DELETE", "remove-canned-policy?name=app") == b""
+    assert (abilities(server.client(user)), server.call("USERPOLICY", "GET", "app")) == ("put", None)
+
+
+def test_the_admin_api_needs_its_actions_and_leaves_other_users_alone(server):
+    only = {"Effect": "Allow", "Action": "admin:ListUserPolicies"}
+    everything_else = {"Effect": "Allow", "NotAction": "s3:GetObject", "Resource": "*"}
+    for policies, expected in [
+        (["consoleAdmin"], [True, True]),
+        ([only], [True, False]),
+        (["consoleAdmin", only | {"Effect": "Deny"}], [False, True]),
+        (["readwrite", everything_else, {"Effect": "Allow", "Action": "*", "Resource": "*"}], [False, False]),
+    ]:
+        key = user_with(server, *policies)[0]
+        replies = [admin(server, "GET", path, key=key) for path in ("list-canned-policies", f"user-info?accessKey={key}")]
+        assert [reply != DENIED for reply in replies] == expected, policies
+    assert send(server, "GET", "/minio/admin/v3/list-canned-policies").status == 403
+    server.call("ACL", "SETUSER", "app", "on", ">password")
+    for name, code in (("default", DENIED), ("app", DENIED), ("nobody", "XMinioAdminNoSuchUser")):
+        assert admin(server, "DELETE", f"remove-user?accessKey={name}") == code
+        assert admin(server, "PUT", f"set-user-status?accessKey={name}&status=disabled") == code
+        assert admin(server, "PUT", f"set-user-or-group-policy?policyName=readwrite&userOrGroup={name}") == code
+    assert admin(server, "PUT", "add-user?accessKey=new", b"x" * 32 + b"\2" + b"x" * 60) == "XMinioAdminConfigBadJSON"
+
+
+def test_replace_changes_only_a_key_of_the_same_user(server):
+    user, _ = user_with(server, "readonly")
+    assert isinstance(server.call("ACCESSKEY", "ADD", "default", user, "another-secret", "REPLACE"), Refused)
+    assert isinstance(server.call("ACCESSKEY", "ADD", user, user, "short", "REPLACE"), Refused)
+    assert abilities(server.client(user)) == "get"
+    server.call("ACCESSKEY", "ADD", user, user, "another-secret", "REPLACE")
+    assert abilities(server.client(user, "another-secret")) == "get"
+
+
+@pytest.mark.long
+def test_new_rows_wait_for_the_upgrade_of_a_cluster(start_cluster):
+    first = start_pending_cluster(start_cluster, 2).nodes[0]
+    commands = [("USERPOLICY", "SET", "app", policy()), ("ACCESSKEY", "ADD", "default", "a.b", SECRET)]
+    for command in commands:
+        wait_until(lambda command=command: "cluster upgrade" in str(first.try_call(*command)))
+    upgrade(first)
+    for command in commands:
+        wait_until(lambda command=command: first.try_call(*command) in (b"OK", [b"a.b", SECRET.encode()]))
