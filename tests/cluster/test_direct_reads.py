@@ -8,6 +8,7 @@ import urllib.parse
 import pytest
 
 from tests.harness import Cluster, Http, free_port, wait_until
+from tests.harness.buckets import configure, policy, statement
 from tests.harness.compat import follow_redirects
 from tests.harness.placement import body_of, holders
 
@@ -152,3 +153,16 @@ def test_a_holder_obeys_the_permissions_of_the_leader(volumes, api):
             finally:
                 connection.call("AUTH", "pw")
                 assert connection.call("CONFIG", "SET", "requirepass", "") == b"OK"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("api", APIS)
+def test_a_policy_sees_the_address_of_a_client_of_any_member(volumes, api):
+    blob = Blob(volumes, api, "by-address")
+    blob.put(body_of("by-address", SIZE))
+    condition = {"IpAddress": {"aws:SourceIp": "127.0.0.1"}}
+    configure(volumes.leader(), api, "POLICY", policy(statement("Deny", "*", "GetObject", f"{api}/*", Condition=condition)))
+    try:
+        assert {blob.at_volume(node)[0] for node in volumes.volume_ports} == {403}
+    finally:
+        volumes.leader().call("BLOB", "DELCONFIG", api, "POLICY")

@@ -40,6 +40,11 @@ def outcomes(node, tls, source, bucket):
             found[port, "GET"] = client.request("GET", path).status != 403
             for body in (b"x", LARGE):
                 found[port, len(body)] = upload(client, path, body) != 403
+            if port == "http":
+                # A follower forwards the connection of a resumable upload.
+                begun = client.request("POST", path)
+                part = f"{path}?upload={begun.json().get('upload')}"
+                found[port, "part"] = begun.status != 403 and upload(client, part, b"x") < 300
     with Connection(node.port) as client:
         client.socket.close()
         client.socket = socket.create_connection((node.host, node.ports["tls"] if tls else node.port), 60, (source, 0))
@@ -63,7 +68,7 @@ def upload(client, path, body):
 
 
 def deny(nodes, bucket, condition):
-    wait_until(lambda: nodes[0].try_call("BLOB", "CREATE", bucket) == b"OK")
+    wait_until(lambda: nodes[0].call("BLOB", "CREATE", bucket) == b"OK", ignore=(OSError,))
     nodes[0].call("BLOB", "PUT", bucket, "a", "x")
     configure(nodes[0], bucket, "POLICY", policy(statement("Deny", "*", "*", f"{bucket}/*", Condition=condition)))
 

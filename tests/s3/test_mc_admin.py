@@ -91,7 +91,7 @@ def test_each_step_ends_as_it_does_with_minio(start_server, tmp_path):
 def test_a_list_of_users_can_have_several_fragments(start_server):
     server = start_server(kind=RootKeyServer)
     with server.connect() as client:
-        client.pipeline([("ACL", "SETUSER", f"user{number:099}", "s3-policy=readonly") for number in range(300)])
+        client.pipeline([("ACL", "SETUSER", f"user{number:099}", "s3-user", "s3-policy=readonly") for number in range(300)])
     assert len(run(server.home, server.s3_port, "mc admin user list root").stdout.splitlines()) == 300
 
 

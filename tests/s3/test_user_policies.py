@@ -56,7 +56,7 @@ def abilities(s3, bucket="box"):
 
 
 def admin(server, method, endpoint, body=b"", **signer):
-    reply = send_signed(server, method, f"/minio/admin/v3/{endpoint}", body, **signer)
+    reply = send_signed(server, method, f"/minio/admin/v3/{endpoint}".replace("@", "%40"), body, **signer)
     return reply.json()["Code"] if reply.status != 200 else reply.body and reply.json()
 
 
@@ -88,6 +88,9 @@ def test_a_deny_of_the_user_or_the_bucket_overrides_everything_else(server):
     s3.create_bucket(Bucket="guarded")
     configure(server, "guarded", "POLICY", policy(statement("Deny", user, "PutObject", "guarded/*")))
     assert abilities(s3, "guarded") == "get delete list create configure"
+    assert error_of(user_with(server, "readwrite")[1].put_bucket_policy, Bucket="guarded", Policy=policy(deny("*", "*"))) is None
+    assert error_of(user_with(server, allow("DeleteBucketPolicy", "*"))[1].delete_bucket_policy, Bucket="guarded") == DENIED
+    assert error_of(user_with(server, "readwrite")[1].delete_bucket_policy, Bucket="guarded") is None
 
 
 def test_policies_open_no_other_protocol_and_no_queue(server):
@@ -173,13 +176,14 @@ def test_the_admin_api_needs_its_actions_and_leaves_other_users_alone(server):
         (["consoleAdmin"], [True, True]),
         ([only], [True, False]),
         (["consoleAdmin", only | {"Effect": "Deny"}], [False, True]),
+        (["consoleAdmin", {"Effect": "Deny", "Action": "*", "Resource": "*"}], [False, False]),
         (["readwrite", everything_else, {"Effect": "Allow", "Action": "*", "Resource": "*"}], [False, False]),
     ]:
         key = user_with(server, *policies)[0]
         replies = [admin(server, "GET", path, key=key) for path in ("list-canned-policies", f"user-info?accessKey={key}")]
         assert [reply != DENIED for reply in replies] == expected, policies
     assert send(server, "GET", "/minio/admin/v3/list-canned-policies").status == 403
-    server.call("ACL", "SETUSER", "app", "on", ">password")
+    server.call("ACL", "SETUSER", "app", "on", ">password", "s3-policy=readonly")
     for name, code in (("default", DENIED), ("app", DENIED), ("nobody", "XMinioAdminNoSuchUser")):
         assert admin(server, "DELETE", f"remove-user?accessKey={name}") == code
         assert admin(server, "PUT", f"set-user-status?accessKey={name}&status=disabled") == code

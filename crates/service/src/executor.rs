@@ -281,8 +281,15 @@ impl Executor {
         executor
     }
 
-    /// Notes from where the client has connected to which port, for the conditions of policies.
-    pub(crate) fn note_port(&mut self, port: config::Port) {
+    /// Notes the client's address and whether it uses TLS, for the conditions of policies.
+    pub(crate) fn note_peer(
+        &mut self,
+        port: config::Port,
+        forwarded: Option<&crate::forwarding::client::ForwardedClient>,
+    ) {
+        if let Some(forwarded) = forwarded {
+            return forwarded.describe_peer(&mut self.session);
+        }
         self.session.address = Some(self.client.address().into());
         self.session.is_secure = port.is_tls();
     }

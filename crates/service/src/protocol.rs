@@ -117,7 +117,7 @@ impl Accepted {
     /// An executor for this connection. CLIENT LIST shows `protocol` as `lib-name`.
     pub fn executor(&self, protocol: &str) -> Executor {
         let mut executor = Executor::new(Arc::clone(&self.server), Arc::clone(self.socket.client()), protocol);
-        executor.note_port(self.port);
+        executor.note_peer(self.port, self.forwarded.as_ref());
         match (&self.forwarded, self.port) {
             (None, _) => {}
             (Some(forwarded), Port::Amqp) => forwarded.resume_amqp(executor.session()),

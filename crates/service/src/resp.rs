@@ -105,7 +105,7 @@ enum Next {
 /// Serves a RESP client until its connection ends.
 pub(crate) async fn serve(Accepted { server, port, mut socket, forwarded, .. }: Accepted) {
     let mut executor = Executor::for_resp(Arc::clone(&server), Arc::clone(socket.client()));
-    executor.note_port(port);
+    executor.note_peer(port, forwarded.as_ref());
     if let Some(forwarded) = forwarded {
         forwarded.resume(&server, &mut executor.session);
         executor.session.has_first_node = socket.has_first_node();

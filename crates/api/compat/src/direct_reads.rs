@@ -53,7 +53,7 @@ async fn try_serve(ctx: &mut RequestContext<'_>) -> Option<()> {
     };
     let (server, login) = (Arc::clone(ctx.executor.server()), login.as_ref());
     let login = login.map(|(user, password)| [&user[..], &password[..]]);
-    let (blob, pins) = server.direct_reads()?.open(login, bucket, &name).await?;
+    let (blob, pins) = server.direct_reads()?.open(ctx.executor.client().address(), login, bucket, &name).await?;
     if ctx.port == Port::KalavaraVolume && kalavara::master::is_on_foreign_volume(&blob) {
         return None;
     }

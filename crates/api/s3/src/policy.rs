@@ -11,7 +11,7 @@ use crate::versions::Target;
 use base::TimeMs;
 use commands::blobs::config::{ConfigKind, POLICY_SINCE_ROW};
 use commands::blobs::policy::{Decision, Policy, PolicyUser, Principal};
-use engine::acl::note_policy_denial;
+use engine::acl::{Account, note_policy_denial};
 use engine::session::S3Request as RequestInfo;
 use s3s::dto::{
     DeleteBucketPolicyInput, DeleteBucketPolicyOutput, GetBucketPolicyInput, GetBucketPolicyOutput,
@@ -69,15 +69,23 @@ impl Api {
         }
         let since = TimeMs(settings.get(POLICY_SINCE_ROW).and_then(|ms| ms.parse().ok()).unwrap_or(0));
         let deletions = self.server.host().users().deletions();
-        let principal = Principal::new(requester.account().map(Arc::as_ref), is_owner, since, deletions, self.peer);
+        // Otherwise a Deny statement for everyone would keep its author from changing it.
+        let replace: [&[u8]; 4] = [b"BLOB", b"SETCONFIG", bucket.as_bytes(), b"POLICY"];
+        let is_manager = is_owner
+            || requester.account().is_some_and(|one| self.policy_user(one).decide(&replace, "") == Decision::Allow);
+        let principal = Principal::new(requester.account().map(Arc::as_ref), is_manager, since, deletions, self.peer);
         Ok(Policy::stored(text.as_bytes()).decide(principal, args, &self.request_state.lock().operation))
     }
 
     /// What the requester's own policies say about a command.
     pub(super) fn decide_for_user(&self, args: &[&[u8]]) -> Decision {
         let Some(account) = self.requester.lock().account().cloned() else { return Decision::Neither };
-        let user = PolicyUser { users: self.server.host().users(), account: &account, peer: self.peer };
-        user.decide(args, &self.request_state.lock().operation)
+        self.policy_user(&account).decide(args, &self.request_state.lock().operation)
+    }
+
+    /// A user on this connection.
+    pub(super) fn policy_user<'u>(&'u self, account: &'u Account) -> PolicyUser<'u> {
+        PolicyUser { users: self.server.host().users(), account, peer: self.peer }
     }
 
     /// Whether the requester's own policies allow a command on a bucket.

@@ -12,6 +12,7 @@ use hyper::{Response, StatusCode};
 use s3s::Body;
 use s3s::dto::{Timestamp, TimestampFormat};
 
+const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 const TIME: &str = "x-amz-date";
 
 /// Converts a `Date` header to the format of signatures: `20261224T063400Z`.
@@ -34,6 +35,12 @@ pub fn request(parts: &mut Parts) {
         && let Some(time) = parts.headers.get(DATE).and_then(time_of)
     {
         parts.headers.insert(TIME, time);
+    }
+    // MinIO's admin client sends an empty body in chunks, and `s3s` needs its length.
+    if parts.headers.get("x-amz-content-sha256").is_some_and(|hash| hash == EMPTY_SHA256)
+        && parts.uri.path().starts_with("/minio/admin/")
+    {
+        parts.headers.entry(CONTENT_LENGTH).or_insert(HeaderValue::from_static("0"));
     }
 }
 

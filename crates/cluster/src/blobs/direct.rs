@@ -42,6 +42,8 @@ use wire::value::{Decoded, Value};
 /// The kinds of requests. The numbers are sent between nodes: never reuse one.
 const VOLUME: u8 = 1;
 const OPEN: u8 = 2;
+/// As `OPEN`, with the client's address in front. It needs the feature `user-policies`, and a policy can then test the address.
+const OPEN_FROM: u8 = 3;
 /// Longest wait for a member's reply.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -70,13 +72,15 @@ pub(super) async fn find_volume(placer: &Placer, api: VolumeApi, blob: &BlobInfo
 /// Returns `None` if the leader refuses or does not answer, if the blob is small, or if this member lacks a file.
 pub(super) async fn open(
     placer: &Placer,
+    address: &str,
     credentials: Option<[&[u8]; 2]>,
     bucket: &[u8],
     name: &[u8],
 ) -> Option<(BlobInfo, Pins)> {
     let coordinator = placer.coordinator().ok()?;
-    let mut request = vec![OPEN];
-    for field in [bucket, name].into_iter().chain(credentials.into_iter().flatten()) {
+    let address = coordinator.server.host().has_user_policies().then_some(address.as_bytes());
+    let mut request = vec![if address.is_some() { OPEN_FROM } else { OPEN }];
+    for field in address.into_iter().chain([bucket, name]).chain(credentials.into_iter().flatten()) {
         put_bytes(&mut request, field);
     }
     let reply = call(&coordinator, coordinator.cluster().leader()?, &request).await?;
@@ -129,10 +133,13 @@ async fn answer(server: &Arc<Server>, request: &[u8]) -> Result<Vec<u8>, Truncat
             let (ports, ids) = (volume_ports(server, reader.u8()?), read_ids(reader)?);
             Ok(if !ports.is_empty() && has_all(server, ids).await { numbers(ports) } else { Vec::new() })
         }
-        OPEN => {
+        // A member that does not know of the upgrade yet has sent no address.
+        OPEN if server.host().has_user_policies() => Ok(Vec::new()),
+        kind @ (OPEN | OPEN_FROM) => {
+            let address = if kind == OPEN_FROM { reader.bytes()? } else { b"" };
             let (bucket, name) = (reader.bytes()?, reader.bytes()?);
             let credentials = if reader.is_empty() { None } else { Some([reader.bytes()?, reader.bytes()?]) };
-            Ok(open_as_client(server, credentials, bucket, name).await.unwrap_or_default())
+            Ok(open_as_client(server, address, credentials, bucket, name).await.unwrap_or_default())
         }
         _ => Ok(Vec::new()),
     }
@@ -152,11 +159,14 @@ fn volume_ports(server: &Server, api: u8) -> Vec<u64> {
 /// Returns the reply to BLOB OPEN, once it is committed, if the blob has files.
 async fn open_as_client(
     server: &Arc<Server>,
+    address: &[u8],
     credentials: Option<[&[u8]; 2]>,
     bucket: &[u8],
     name: &[u8],
 ) -> Option<Vec<u8>> {
-    let mut executor = Executor::for_session(server, &Session::new(0, server.host().users()));
+    let mut session = Session::new(0, server.host().users());
+    session.address = Some(String::from_utf8_lossy(address).into());
+    let mut executor = Executor::for_session(server, &session);
     executor.session().protocol = Protocol::Resp3;
     executor.log_out();
     executor.begin_turn();

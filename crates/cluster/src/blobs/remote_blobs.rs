@@ -70,11 +70,12 @@ impl RemoteBlobs for Placer {
 
     fn open_as<'f>(
         &'f self,
+        address: &'f str,
         credentials: Option<[&'f [u8]; 2]>,
         bucket: &'f [u8],
         name: &'f [u8],
     ) -> BoxFuture<'f, Option<(BlobInfo, blobs::Pins)>> {
-        Box::pin(direct::open(self, credentials, bucket, name))
+        Box::pin(direct::open(self, address, credentials, bucket, name))
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! s3-user             MinIO's admin API may manage the user
-//! s3-policy=NAME      attaches a policy, and implies `s3-user`
+//! s3-policy=NAME      attaches a policy
 //! s3-nopolicy=NAME    detaches it
 //! ```
 //! Releases without the feature `user-policies` cannot read these rules.
@@ -26,19 +26,22 @@ pub fn is_policy_name(name: &[u8]) -> bool {
         && name.iter().all(|byte| byte.is_ascii_graphic() && !b",()\"'\\".contains(byte))
 }
 
-/// The names of a user's policies. `None` without the rule `s3-user`.
+/// What these rules say about a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AttachedPolicies(Option<BTreeSet<String>>);
+pub struct AttachedPolicies {
+    is_managed: bool,
+    names: BTreeSet<String>,
+}
 
 impl AttachedPolicies {
     /// Whether MinIO's admin API may manage the user.
     pub fn is_managed(&self) -> bool {
-        self.0.is_some()
+        self.is_managed
     }
 
     /// The names, sorted.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().flatten().map(String::as_str)
+        self.names.iter().map(String::as_str)
     }
 
     /// Whether the policy with this name is attached.
@@ -50,9 +53,9 @@ impl AttachedPolicies {
     pub(super) fn apply(&mut self, rule: &[u8]) -> Option<()> {
         let rule = str::from_utf8(rule.strip_prefix(S3_RULE_PREFIX)?).ok()?;
         match rule.split_once('=').filter(|(_, name)| is_policy_name(name.as_bytes())) {
-            None if rule == "user" => _ = self.0.get_or_insert_default(),
-            Some(("policy", name)) => _ = self.0.get_or_insert_default().insert(name.to_owned()),
-            Some(("nopolicy", name)) => _ = self.0.as_mut().map(|names| names.remove(name)),
+            None if rule == "user" => self.is_managed = true,
+            Some(("policy", name)) => _ = self.names.insert(name.to_owned()),
+            Some(("nopolicy", name)) => _ = self.names.remove(name),
             _ => return None,
         }
         Some(())

@@ -23,10 +23,17 @@ impl DirectReads<'_> {
     }
 
     /// Has the leader run BLOB OPEN as the user with this name and password, or as an anonymous client, and pins the files.
+    /// `address` is that of the client.
     ///
     /// Returns `None` if the leader refuses or does not answer, if the blob is small, or if this member lacks a file.
-    pub async fn open(self, credentials: Option<[&[u8]; 2]>, bucket: &[u8], name: &[u8]) -> Option<(BlobInfo, Pins)> {
-        let (blob, local) = self.0.remote_blobs().open_as(credentials, bucket, name).await?;
+    pub async fn open(
+        self,
+        address: &str,
+        credentials: Option<[&[u8]; 2]>,
+        bucket: &[u8],
+        name: &[u8],
+    ) -> Option<(BlobInfo, Pins)> {
+        let (blob, local) = self.0.remote_blobs().open_as(address, credentials, bucket, name).await?;
         Some((blob, Pins { _local: local, _lease: None, is_remote: false }))
     }
 }

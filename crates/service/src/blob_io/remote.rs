@@ -59,6 +59,7 @@ pub trait RemoteBlobs: Send + Sync {
     /// Implements [`DirectReads::open`](super::direct::DirectReads::open).
     fn open_as<'f>(
         &'f self,
+        address: &'f str,
         credentials: Option<[&'f [u8]; 2]>,
         bucket: &'f [u8],
         name: &'f [u8],

@@ -55,6 +55,8 @@ const DEBUGS_APART: u8 = 1 << 3;
 const DEBUGS_SYNC: u8 = 1 << 4;
 /// It needs the feature `failover`, too.
 const HAS_LOAN: u8 = 1 << 5;
+/// The client uses TLS. Releases without the feature `user-policies` ignore this bit.
+const IS_SECURE: u8 = 1 << 6;
 
 /// The protocol of a client. The numbers are sent between nodes: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,6 +167,7 @@ struct FramedFields {
     id: u64,
     redirects: bool,
     follows_slots: bool,
+    is_secure: bool,
     debugs: Option<DebugMode>,
     shard_channels: Vec<Arc<[u8]>>,
     loan: Option<Arc<[u8]>>,
@@ -202,6 +205,7 @@ impl ForwardedClient {
                 id: client.id(),
                 redirects: session.redirects,
                 follows_slots: !session.has_selected && server.shares_subscriptions(),
+                is_secure: session.is_secure,
                 debugs: session.debugs.filter(|_| server.has_failover()),
                 shard_channels: session.suspended_channels.clone(),
                 loan: session.loan.clone(),
@@ -246,6 +250,7 @@ impl ForwardedClient {
             (DEBUGS_APART, self.framed.debugs == Some(DebugMode::Apart)),
             (DEBUGS_SYNC, self.framed.debugs == Some(DebugMode::Sync)),
             (HAS_LOAN, self.framed.loan.is_some()),
+            (IS_SECURE, self.framed.is_secure),
         ];
         out.push(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum());
         put_part(&mut out, &self.framed.local_address);
@@ -303,13 +308,21 @@ impl ForwardedClient {
         let loan = if flags & HAS_LOAN != 0 { Some(read_part(stream).await?.into()) } else { None };
         let modes = [(DEBUGS_APART, DebugMode::Apart), (DEBUGS_SYNC, DebugMode::Sync)];
         let debugs = modes.into_iter().find(|(flag, _)| flags & flag != 0).map(|(_, mode)| mode);
-        client.framed = FramedFields { id, redirects, follows_slots, debugs, shard_channels, loan, local_address };
+        let is_secure = flags & IS_SECURE != 0;
+        client.framed =
+            FramedFields { id, redirects, follows_slots, is_secure, debugs, shard_channels, loan, local_address };
         Ok((client, port))
     }
 
     /// The address that the client connects from.
     pub fn address(&self) -> Option<SocketAddr> {
         parse_address(&self.parts[0])
+    }
+
+    /// Gives a session the address and the TLS state that the client has on its first node.
+    pub(crate) fn describe_peer(&self, session: &mut Session) {
+        session.address = Some(String::from_utf8_lossy(&self.parts[0]).into());
+        session.is_secure = self.framed.is_secure;
     }
 
     /// The client's ID on its first node, and the address that it connected to, unless that is a Unix socket. Known only with frames.

@@ -20,7 +20,7 @@ mod users;
 
 use crate::api::Api;
 use crate::query::Query;
-use commands::blobs::policy::{Decision, PolicyUser};
+use commands::blobs::policy::Decision;
 use hyper::header::{CONTENT_TYPE, HeaderValue, USER_AGENT};
 use hyper::http::Extensions;
 use hyper::http::request::Parts;
@@ -145,8 +145,7 @@ impl AdminRoute {
         api.ensure_slot()?;
         let requester = api.requester();
         let is_allowed = requester.account().is_some_and(|account| {
-            let user = PolicyUser { users: api.server.host().users(), account, peer: api.peer };
-            match user.decide_admin(self.operation.actions(query)) {
+            match api.policy_user(account).decide_admin(self.operation.actions(query)) {
                 Decision::Neither => !account.is_limited(),
                 decision => decision == Decision::Allow,
             }

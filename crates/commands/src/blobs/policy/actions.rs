@@ -197,14 +197,15 @@ impl Actions {
     }
 
     /// The actions that a name matches in the policy of a user. There may be none, if it is about something that Larder lacks.
-    pub(super) fn parse_for_users(name: &str) -> Result<Actions, Invalid> {
+    pub(super) fn parse_for_users(name: &str, allows: bool) -> Result<Actions, Invalid> {
         let (actions, is_ignored) = Actions::matching(name)?;
         let service = name.split_once(':').map_or("", |(service, _)| service);
         match service {
             "admin" | "kms" | "sts" | "s3tables" => Ok(actions),
+            _ if !is_ignored && actions == Actions::NONE => Err(format!("the action {name:?} is not supported")),
             // Only a name that begins with `admin:` can make an administrator.
-            _ if is_ignored || actions != Actions::NONE => Ok(actions.without(Actions::OF_ADMIN_API)),
-            _ => Err(format!("the action {name:?} is not supported")),
+            _ if allows => Ok(actions.without(Actions::OF_ADMIN_API)),
+            _ => Ok(actions),
         }
     }
 

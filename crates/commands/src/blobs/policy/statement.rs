@@ -134,7 +134,7 @@ impl Statement {
         let (names, excludes) = either(statement, "Action")?;
         let mut actions = Actions::NONE;
         for name in document::texts(names, "Action")? {
-            actions = actions.with(Actions::parse_for_users(name)?);
+            actions = actions.with(Actions::parse_for_users(name, allows)?);
         }
         let actions = actions.with_versions();
         // `NotAction` must not make an administrator.
