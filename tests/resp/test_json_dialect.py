@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from tests.harness import Refused
+from tests.harness import Refused, run_larder
 
 I64_MAX = 2**63 - 1
 # A document, some commands, and the last reply in each dialect.
@@ -42,3 +42,20 @@ def test_a_filter_may_exceed_one_gibibyte(server):
     for kill in (True, False):
         server.restart(kill=kill)
         assert server.call("BF.MEXISTS", "g", *range(101)) == [1] * 100 + [0]
+
+
+@pytest.mark.long
+# A development build needs minutes to read so much JSON.
+@pytest.mark.parametrize("kind", ["rdb", pytest.param("json", marks=pytest.mark.slow)])
+def test_a_filter_above_one_gibibyte_is_exported_and_imported(server, tmp_path, kind):
+    server.call("BF.RESERVE", "f", 0.000001, 300_000_000)
+    server.call("BF.MADD", "f", *range(100))
+    done = run_larder("export", tmp_path / "dump", "--format", kind, "--port", server.port)
+    assert done.returncode == 0, done.stderr
+    server.call("DEL", "f")
+    server.stop()
+    done = run_larder("import", tmp_path / "dump", "--data-dir", server.dir)
+    (tmp_path / "dump").unlink()
+    assert done.returncode == 0, done.stderr
+    server.start()
+    assert server.call("BF.MEXISTS", "f", *range(101)) == [1] * 100 + [0], done.stdout

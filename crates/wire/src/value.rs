@@ -18,8 +18,8 @@ use base::number::{parse_f64, parse_i64};
 
 /// Deepest nesting of aggregates. The reply of a script has up to 256 levels, and EXEC adds one.
 pub const DEPTH_MAX: usize = 264;
-/// Largest bulk in a reply: 1 GiB, twice the limit of a request.
-pub const VALUE_BULK_BYTES_MAX: usize = 1 << 30;
+/// Largest bulk in a reply: 3 GiB, because DUMP returns a Bloom filter of 2 GiB whole.
+pub const VALUE_BULK_BYTES_MAX: usize = 3 << 30;
 /// Longest line of a simple string, error, number or length.
 pub const VALUE_LINE_BYTES_MAX: usize = 64 << 10;
 /// The shortest element is `_\r\n`.

@@ -249,9 +249,10 @@ impl Connection {
         self.received.drain(..self.read_bytes);
         self.read_bytes = 0;
         let wanted = self.received.len() + bytes_min;
+        self.received.reserve(bytes_min + READ_BYTES);
         while self.received.len() < wanted {
             let start = self.received.len();
-            self.received.resize(start + READ_BYTES.max(wanted - start), 0);
+            self.received.resize(start + READ_BYTES, 0);
             let count = self.stream.read(&mut self.received[start..]);
             self.received.truncate(start + *count.as_ref().unwrap_or(&0));
             match count {

@@ -90,7 +90,7 @@ fn what_is_no_reply_is_refused_with_its_reason() {
     let table: &[(&str, DecodeError)] = &[
         ("x", DecodeError::Marker(b'x')), ("\r\n", DecodeError::Marker(b'\r')), ("$-2\r\n", DecodeError::Length),
         ("$?\r\n", DecodeError::Length), ("*?\r\n", DecodeError::Length), ("$01\r\n", DecodeError::Length),
-        ("$1073741825\r\n", DecodeError::Length), ("!-1\r\n", DecodeError::Length), ("%-1\r\n", DecodeError::Length),
+        ("$3221225473\r\n", DecodeError::Length), ("!-1\r\n", DecodeError::Length), ("%-1\r\n", DecodeError::Length),
         ("~-1\r\n", DecodeError::Length), ("%9223372036854775807\r\n", DecodeError::Length),
         ("*9223372036854775807\r\n", DecodeError::Length), ("$1\r\nabc", DecodeError::LineEnd),
         ("+a\rb", DecodeError::LineEnd), (":x\r\n", DecodeError::Scalar), (":\r\n", DecodeError::Scalar),
