@@ -7,8 +7,10 @@ import time
 import pytest
 
 from tests.harness import Authority, ServerDied, run_larder, wait_until
+from tests.harness.buckets import configure
 from tests.harness.s3_proxy import S3Proxy
 from tests.harness.s3_server import KEY, SECRET, S3Server
+from tests.harness.versions import ENABLED, each_version
 from tests.operations.aws_mocks import IDENTITY, running_mock
 from tests.operations.backups import DATA_CORRUPT, SMALL, write_keys
 from tests.operations.recovery import (
@@ -303,7 +305,12 @@ def test_an_archive_continues_if_the_service_hangs_up_on_a_chunk_that_exists(sta
 
 
 @pytest.mark.long
-def test_retention_removes_backups_and_the_archive_before_them(start_server, vault, env):
+@pytest.mark.parametrize("is_locked", [False, True])
+def test_retention_removes_backups_and_the_archive_before_them(start_server, vault, env, is_locked):
+    if is_locked:
+        configure(vault, "vault", "VERSIONING", ENABLED)
+        rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+        configure(vault, "vault", "OBJECTLOCK", {"ObjectLockEnabled": "Enabled", "Rule": rule})
     flags = (SMALL, *EVERY_SECOND, f"--backup-keep 1 --archive-interval 1 --archive '{URL}'")
     server = start_server(*flags, http=True, env=env)
     wait_for_base(server)
@@ -312,6 +319,7 @@ def test_retention_removes_backups_and_the_archive_before_them(start_server, vau
     wait_until_archived(server)
     delete(server, "old")
     wait_until(lambda: server.call("INCR", "n") and not any(file in key for key in keys_in(vault)), "the file is gone")
+    assert any(file.encode() in name for name, *_ in each_version(vault, "vault")) == is_locked
     put(server, "new")
     count = server.call("INCR", "n")
     assert server.stop() == 0
