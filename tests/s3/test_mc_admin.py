@@ -35,12 +35,13 @@ version enable app/box; anonymous set download app/box; ilm rule add app/box --e
 admin user disable root app; cat app/box/a; admin user list root; admin user enable root app; cat app/box/a
 admin user add root app new-secret; cat app/box/a; admin user add root app app-secret; cat app/box/a
 admin policy attach root consoleAdmin --user app; admin user add app a.b@example.test its-secret; admin user disable app app
+admin policy entities root; admin policy entities root --user app; admin policy entities root --policy own
 admin user list app; admin policy info root absent; admin policy list root
 admin user remove root app; admin user remove root app; ls app/box; admin user add root app app-secret; ls app/box
 admin policy remove root own; admin policy list root
 """
 # What differs from one run to the next, or depends on the server.
-KEPT_MEMBERS = ("status", "accessKey", "policyName", "userStatus", "policy", "key")
+KEPT_MEMBERS = ("status", "accessKey", "policyName", "userStatus", "policy", "key", "userMappings", "policyMappings")
 
 
 def environment(home, port):
@@ -63,6 +64,7 @@ def transcript(home, port):
     for step in re.split(r"; |\n", STEPS.strip()):
         done = run(home, port, f"mc --json {step}")
         lines = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{") and not done.returncode]
+        lines = [line | line.get("result", {}) for line in lines]
         found.append((step, done.returncode, sorted(str([line.get(name) for name in KEPT_MEMBERS]) for line in lines)))
     return found
 

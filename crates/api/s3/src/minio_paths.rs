@@ -25,7 +25,7 @@ use service::readiness::Health;
 
 const HEALTH: &str = "/minio/health/";
 /// The error in the format of the admin API, which `mc admin` prints.
-const NO_ADMIN_API: &str = r#"{"Code":"NotImplemented","Message":"of MinIO's admin API, Larder has only users and policies; add further access keys with ACCESSKEY ADD"}"#;
+const NO_ADMIN_API: &str = r#"{"Code":"NotImplemented","Message":"of MinIO's admin API, Larder has only users and policies; see docs/s3-users.md"}"#;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {

@@ -7,12 +7,16 @@ use commands::blobs::config::ConfigKind;
 use commands::blobs::policy::{document_names, find_document};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 fn document(request: &AdminRequest<'_>, name: &str) -> S3Result<Value> {
     let text = find_document(request.users(), name.as_bytes());
     let document = text.and_then(|text| serde_json::from_slice(&text).ok());
     document.ok_or_else(|| not_found("XMinioAdminNoSuchPolicy", format!("there is no policy {name:?}")))
+}
+
+fn now() -> String {
+    jiff::Timestamp::from_microsecond(clients::wall_us()).unwrap_or_default().to_string()
 }
 
 fn no_groups() -> S3Error {
@@ -50,6 +54,25 @@ pub(super) fn list(request: &AdminRequest<'_>) -> Vec<u8> {
     Value::Object(policies.collect()).to_string().into_bytes()
 }
 
+/// `mc admin policy entities`: the policies of the named users, and the users of the named policies or else of all.
+pub(super) async fn list_attachments(request: &AdminRequest<'_>) -> S3Result<Vec<u8>> {
+    let is_named = |parameter, name: &str| request.query.all(parameter).any(|one| one == name);
+    let lists_all = !["user", "group", "policy"].iter().any(|parameter| request.query.has(parameter));
+    let (mut by_user, mut users_of) = (Vec::new(), BTreeMap::<String, Vec<String>>::new());
+    for (name, user) in request.users().all().iter().filter(|(_, user)| user.policies().is_managed()) {
+        let (name, policies) = (String::from_utf8_lossy(name), user.policies().names().collect::<Vec<_>>());
+        if is_named("user", &name) && !policies.is_empty() {
+            by_user.push(json!({"user": name, "policies": policies}));
+        }
+        for policy in policies.into_iter().filter(|policy| lists_all || is_named("policy", policy)) {
+            users_of.entry(policy.to_owned()).or_default().push(name.to_string());
+        }
+    }
+    let by_policy: Vec<Value> =
+        users_of.iter().map(|(policy, users)| json!({"policy": policy, "users": users})).collect();
+    request.encrypt(&json!({"timestamp": now(), "userMappings": by_user, "policyMappings": by_policy})).await
+}
+
 /// Attaches and detaches policies with one command. Each has its own rule, so concurrent requests do not undo each other.
 async fn apply(request: &AdminRequest<'_>, user: &str, attached: &[&str], detached: &[&str]) -> S3Result<Vec<u8>> {
     attached.iter().try_for_each(|name| document(request, name).map(drop))?;
@@ -74,9 +97,8 @@ pub(super) async fn change(request: &AdminRequest<'_>, attaches: bool) -> S3Resu
     }
     let (attached, detached) = if attaches { (&changed[..], &[][..]) } else { (&[][..], &changed[..]) };
     apply(request, name, attached, detached).await?;
-    let now = jiff::Timestamp::from_microsecond(clients::wall_us()).unwrap_or_default().to_string();
     let member = if attaches { "policiesAttached" } else { "policiesDetached" };
-    request.encrypt(&json!({member: changed, "updatedAt": now})).await
+    request.encrypt(&json!({member: changed, "updatedAt": now()})).await
 }
 
 /// `mc admin policy set` of earlier releases, which replaces all policies of a user.
