@@ -173,6 +173,7 @@ def test_a_key_that_a_script_creates_is_no_miss(sharded):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(660)
 def test_a_script_that_never_settles_is_refused_and_changes_nothing(sharded):
     large, other, *_ = fresh_keys(sharded, "endless")
     script = "redis.call('INCR', KEYS[2]) local at = '0' while at do at = redis.call('HGET', KEYS[1], at) end"
