@@ -65,8 +65,9 @@ class Blob:
         assert self.at_master("PUT", body)[0] == 201
 
         def placed():
-            new = [nodes for file, nodes in holders(self.cluster.nodes).items() if file not in before]
+            # In this order, because a move that ends between the two would leave the holders out of date.
             is_balanced = self.cluster.leader().cli("wait", "--timeout", 0).returncode == 0
+            new = [nodes for file, nodes in holders(self.cluster.nodes).items() if file not in before]
             return new[0] if is_balanced and [len(nodes) for nodes in new] == [3] else None
 
         if len(body) == SIZE:
