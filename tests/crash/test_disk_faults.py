@@ -11,7 +11,7 @@ import struct
 import pytest
 
 from tests.harness import LARDER, Http, Refused, wait_until
-from tests.harness.amqp import ACK, CHANNEL_CLOSE, CHANNEL_CLOSE_OK, DELIVER, Wire, message, method
+from tests.harness.amqp import ACK, AUTO_DELETE, CHANNEL_CLOSE, CHANNEL_CLOSE_OK, DELIVER, EXCLUSIVE, Wire, message, method
 from tests.harness.disk import Disk, run
 from tests.harness.health import QUIET_DISK, findings
 from tests.harness.releases import OLD, needs_old_release
@@ -229,6 +229,13 @@ def test_scripts_and_transactions_leave_the_reserve_to_deletions(start_server, w
             wait_for_writes(server, RESUME_SECONDS)
 
 
+def use_up_the_reserve(server, client):
+    """Writes to a full disk until even a change of the key `lasting` that adds no data is refused."""
+    write_until_refused(client)
+    server.disk.fill()
+    assert any(isinstance(client.pipeline([("EXPIRE", "lasting", 1_000_000)] * 200)[-1], Refused) for _ in range(5000))
+
+
 @pytest.mark.long
 @needs_disk
 @pytest.mark.netns
@@ -246,11 +253,7 @@ def test_amqp_messages_are_settled_when_the_disk_has_room_again(start_server, di
             consumer.wait(DELIVER)
         assert client.call("SET", "lasting", 1) == b"OK"
         with no_space(server):
-            write_until_refused(client)
-            server.disk.fill()
-            assert any(
-                isinstance(client.pipeline([("EXPIRE", "lasting", 1_000_000)] * 200)[-1], Refused) for _ in range(5000)
-            )
+            use_up_the_reserve(server, client)
             # The first 10 are acknowledged. Closing the channel requeues the others.
             consumer.socket.sendall(method(1, ACK, struct.pack(">QB", 10, 1)))
             consumer.call(CHANNEL_CLOSE, bytes(7), CHANNEL_CLOSE_OK)
@@ -260,6 +263,28 @@ def test_amqp_messages_are_settled_when_the_disk_has_room_again(start_server, di
             assert client.call("AMQP", "LEASES", "q")
         wait_until(lambda: client.call("AMQP", "LEASES", "q") == [], "all are settled", timeout=RESUME_SECONDS)
         assert client.call("QLEN", "q") == 10
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+@pytest.mark.parametrize("flags", [EXCLUSIVE, AUTO_DELETE], ids=["exclusive", "auto-delete"])
+def test_a_temporary_amqp_queue_is_deleted_when_the_disk_has_room_again(start_server, flags):
+    with (
+        on_own_disk(start_server, amqp=True) as server,
+        server.connect() as client,
+        contextlib.closing(Wire(server.amqp_port)) as consumer,
+    ):
+        consumer.declare("q", flags)
+        consumer.consume("q")
+        consumer.socket.sendall(message("q", b"x"))
+        consumer.wait(DELIVER)
+        assert client.call("SET", "lasting", 1) == b"OK"
+        with no_space(server):
+            use_up_the_reserve(server, client)
+            consumer.close()
+            wait_until(lambda: "AMQP: cannot delete" in server.log(), "the deletion has failed")
+        wait_until(lambda: client.call("EXISTS", "q") == 0, "the queue is deleted", timeout=RESUME_SECONDS)
 
 
 @pytest.mark.long

@@ -17,6 +17,7 @@ START, START_OK, TUNE, TUNE_OK, OPEN, OPEN_OK = ((10, number) for number in (10,
 CLOSE, CLOSE_OK = (10, 50), (10, 51)
 CHANNEL_OPEN, CHANNEL_OPEN_OK, CHANNEL_CLOSE, CHANNEL_CLOSE_OK = ((20, number) for number in (10, 11, 40, 41))
 DECLARE, DECLARE_OK = (50, 10), (50, 11)
+DURABLE, EXCLUSIVE, AUTO_DELETE = 2, 4, 8
 QOS, QOS_OK, CONSUME, CONSUME_OK, PUBLISH, DELIVER, ACK = ((60, number) for number in (10, 11, 20, 21, 40, 60, 80))
 
 
@@ -110,9 +111,9 @@ class Wire:
         self.socket.sendall(method(1, name, arguments))
         return self.wait(answer)
 
-    def declare(self, queue: str) -> None:
-        """A durable queue."""
-        self.call(DECLARE, bytes(2) + short(queue) + b"\x02" + long(b""), DECLARE_OK)
+    def declare(self, queue: str, flags: int = DURABLE) -> None:
+        """A queue without arguments."""
+        self.call(DECLARE, bytes(2) + short(queue) + bytes([flags]) + long(b""), DECLARE_OK)
 
     def consume(self, queue: str, prefetch: int = 0) -> None:
         """A consumer that acknowledges."""

@@ -472,7 +472,7 @@ impl Broker {
         *vhost.topology.lock() = topology;
         let mut changes = changes::begin(self, vhost).await;
         for queue in &transient {
-            logged(changes.delete_queue(queue).await, "delete a transient queue")?;
+            changes.delete_unused_queue(queue).await?;
         }
         for exchange in &transient_exchanges {
             logged(changes.delete_exchange(exchange).await, "delete a transient exchange")?;
@@ -583,9 +583,8 @@ async fn maintain_queue(broker: &Arc<Broker>, vhost: &Arc<Vhost>, name: &Name) {
             let unused_until = vhost.topology.lock().queues.get(name).and_then(Queue::unused_until);
             match unused_until {
                 Some(until) if until <= Instant::now() => {
-                    if matches!(logged(changes.delete_queue(name).await, "delete an expired queue"), Ok(None)) {
-                        broker.schedule(vhost, name, Instant::now() + dead_letters::RETRY);
-                    }
+                    // After an error, another node leads.
+                    _ = changes.delete_unused_queue(name).await;
                     return;
                 }
                 Some(until) => broker.schedule(vhost, name, until),

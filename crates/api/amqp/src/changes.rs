@@ -1,6 +1,7 @@
 //! Topology changes in a virtual host. They run one at a time, and are written to the journal before memory changes.
 
 use crate::broker::{Broker, Notification, Vhost};
+use crate::dead_letters::RETRY;
 use crate::delayed;
 use crate::failover::seats::RELAYED_ID;
 use crate::named_policies::NamedPolicy;
@@ -11,6 +12,7 @@ use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Target};
 use crate::vhosts::Metadata;
 use service::executor::{CallError, CommitToken, ErrorCode, ErrorReply, Executor, OrEnded};
 use service::shards::sessions::{Ticket, write_with_result};
+use service::socket::End;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -282,6 +284,18 @@ impl Changes<'_> {
         self.delete_orphaned_key(name).await?;
         self.delete_unbound(bindings).await?;
         Ok(length)
+    }
+
+    /// Deletes a queue whose lifetime has ended. No client would repeat that, so after a failure the queue's maintenance does.
+    pub async fn delete_unused_queue(&mut self, name: &Name) -> Result<(), End> {
+        if logged(self.delete_queue(name).await, "delete an unused queue")?.is_none() {
+            let now = Instant::now();
+            if let Some(queue) = self.vhost.topology.lock().queues.get_mut(name) {
+                queue.deletion_failed_at = Some(now);
+            }
+            self.broker.schedule(self.vhost, name, now + RETRY);
+        }
+        Ok(())
     }
 
     /// Deletes the key of a deleted queue, unless a client has declared the queue again.

@@ -21,7 +21,7 @@ use crate::channel::{Channel, Incoming};
 use crate::failover::link::{Farewell, Settings};
 use crate::failover::relay::Relay;
 use crate::peer::{HANDSHAKE_TIMEOUT, Peer, linger};
-use crate::refusal::{Refusal, logged};
+use crate::refusal::Refusal;
 use base::DbId;
 use budget::Reservation;
 use config::Port;
@@ -328,7 +328,7 @@ impl AmqpConnection {
         for queue in own {
             let mut changes = changes::begin(&broker, &vhost).await;
             let is_own = vhost.topology.lock().queues.get(&queue).is_some_and(|queue| queue.owner == Some(id));
-            if is_own && logged(changes.delete_queue(&queue).await, "delete an exclusive queue").is_err() {
+            if is_own && changes.delete_unused_queue(&queue).await.is_err() {
                 return;
             }
         }

@@ -214,7 +214,7 @@ impl AmqpConnection {
             // Another consumer may have subscribed meanwhile.
             let is_free = vhost.topology.lock().queues.get(&consumer.queue).is_some_and(|one| one.consumers.is_empty());
             if is_free {
-                logged(changes.delete_queue(&consumer.queue).await, "delete an auto-delete queue")?;
+                changes.delete_unused_queue(&consumer.queue).await?;
             }
         }
         Ok(())

@@ -191,6 +191,8 @@ pub struct Queue {
     pub flow: Option<Arc<FlowWatch>>,
     /// When a client last used it.
     pub used_at: Instant,
+    /// When the server last failed to delete it, for example on a full disk.
+    pub(crate) deletion_failed_at: Option<Instant>,
     /// When its held messages are next offered to the dead-letter exchange.
     pub retry_held_at: Option<Instant>,
     /// It has had a consumer with a priority.
@@ -217,6 +219,7 @@ impl Queue {
             consumers,
             flow: None,
             used_at,
+            deletion_failed_at: None,
             retry_held_at: None,
             has_priorities: false,
             was_consumed,
@@ -225,8 +228,8 @@ impl Queue {
         }
     }
 
-    /// When the queue is deleted unless it is used: by `x-expires`, or because it is an auto-delete queue to which no consumer has
-    /// returned. `None` if neither applies, or if it has consumers.
+    /// When the queue is deleted unless it is used: by `x-expires`, because it is an auto-delete queue to which no consumer has
+    /// returned, or because its deletion has failed. `None` if none of these applies, or if it has consumers.
     pub fn unused_until(&self) -> Option<Instant> {
         let expires_at = self.policy.expires.map(|limit| self.used_at + limit);
         let until = match self.awaited_until {
@@ -234,7 +237,9 @@ impl Queue {
             Some(until) => expires_at.map(|at| at.max(until)),
             None => expires_at,
         };
-        until.filter(|_| self.consumers.is_empty())
+        // No client can use an exclusive queue whose connection has ended.
+        let overdue_since = self.deletion_failed_at.filter(|at| self.owner.is_some() || self.used_at <= *at);
+        overdue_since.or(until).filter(|_| self.consumers.is_empty())
     }
 
     /// Whether it is an auto-delete queue that remains only because a consumer may return.
