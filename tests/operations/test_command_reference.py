@@ -26,8 +26,8 @@ OWN_OPTIONS = {
     "CLUSTER FAILOVER": {"TO"},
     "CLUSTER FORGET": {"LOSEBLOBS"},
 }
-# The ID of a job or an upload. Later commands get the one that the server has generated.
-GENERATED_ID = re.compile(r"D-[0-9a-f]{13}-\w+|\b[0-9a-f]{32}\b")
+# The ID of a job, an upload or a version. Later commands get the one that the server has generated.
+GENERATED_ID = re.compile(r"D-[0-9a-f]{13}-\w+|\b[0-9a-f]{32}\b|(?<=\")[0-9a-f]{16}(?=\")")
 # Unix times, the name of a backup, and addresses.
 CHANGING = re.compile(r"\b1\d{9}(?:\d{3})?\b|\d{4}-\d\d-\d\dT[\d-]{8}Z|127\.0\.0\.1:\d+")
 # The fields whose values depend on the machine, or on work in the background.

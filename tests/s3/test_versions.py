@@ -63,6 +63,18 @@ def test_every_way_to_write_makes_a_version_and_an_aborted_transaction_none(serv
     assert [read(s3, box, one) for one in ids] == [LARGE, b"resp", b"http", b"form", b"parts"]
 
 
+def test_the_id_of_a_version_finds_nothing_in_another_installation(start_server):
+    original, copy = (start_server(kind=S3Server).client() for _ in range(2))
+    ids = []
+    for s3, body in ((original, "old"), (copy, "new")):
+        s3.create_bucket(Bucket="data")
+        s3.put_bucket_versioning(Bucket="data", VersioningConfiguration=ENABLED)
+        ids.append(put(s3, "data", body))
+    assert read(original, "data", ids[0]) == b"old"
+    with pytest.raises(ClientError, match="NoSuchVersion"):
+        read(copy, "data", ids[0])
+
+
 def test_a_delete_marker_hides_an_object_until_it_is_destroyed(server, s3, box):
     first = put(s3, box, "one")
     marker = s3.delete_object(Bucket=box, Key="a")["VersionId"]

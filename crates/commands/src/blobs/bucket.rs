@@ -40,6 +40,14 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
+    /// What the bucket adds to the numbers of its versions: 60 bits of a multiplicative hash of its creation time.
+    ///
+    /// Applications store version IDs. Without an offset, the same writes to a bucket of another installation would get the same
+    /// IDs, so a stored ID could name other bytes in a copy.
+    pub(super) fn version_offset(&self) -> u64 {
+        self.created.0.cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 4
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(&mut out, self.created.0.max(0) as u64);

@@ -129,6 +129,7 @@ impl<'c> Place<'c> {
     fn next_version(&self, call: &mut Call<'_>) -> Result<Option<Version>, Error> {
         let Some(versioning) = self.versioning else { return Ok(None) };
         let number = call.tx.next_blob_number(self.bucket_name).ok_or(TOO_MANY_BODIES)?;
+        let number = number.checked_add(self.bucket.version_offset()).unwrap_or(number);
         // A repair can set the partition's version back.
         let number = number.max(self.latest.as_ref().map_or(0, |latest| latest.version.number + 1));
         Ok(Some(Version { number, has_id: versioning == Versioning::Enabled, ..Version::default() }))
