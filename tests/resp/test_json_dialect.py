@@ -45,16 +45,17 @@ def test_a_filter_may_exceed_one_gibibyte(server):
 
 
 @pytest.mark.long
-# A development build needs minutes to read so much JSON.
+# A development build needs a minute for so many bytes, and several to read them as JSON.
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("kind", ["rdb", pytest.param("json", marks=pytest.mark.slow)])
 def test_a_filter_above_one_gibibyte_is_exported_and_imported(server, tmp_path, kind):
     server.call("BF.RESERVE", "f", 0.000001, 300_000_000)
     server.call("BF.MADD", "f", *range(100))
-    done = run_larder("export", tmp_path / "dump", "--format", kind, "--port", server.port)
+    done = run_larder("export", tmp_path / "dump", "--format", kind, "--port", server.port, timeout=None)
     assert done.returncode == 0, done.stderr
     server.call("DEL", "f")
     server.stop()
-    done = run_larder("import", tmp_path / "dump", "--data-dir", server.dir)
+    done = run_larder("import", tmp_path / "dump", "--data-dir", server.dir, timeout=None)
     (tmp_path / "dump").unlink()
     assert done.returncode == 0, done.stderr
     server.start()
