@@ -1,4 +1,4 @@
-"""The instructions that the workers of some servers need for a pipelined SET and GET, counted by callgrind.
+"""The instructions that the workers of some servers need for pipelined commands, counted by callgrind.
 
 A server has one worker, and 10,000 keys with values of 64 bytes. The work of its other threads depends on the time, and is left out.
 """
@@ -13,7 +13,13 @@ from tests.harness import Server
 from tests.harness.modules import argument_parser
 
 KEYS = [f"key:{number:012}" for number in range(10_000)]
-LOADS = {"SET": [("SET", key, "v" * 64) for key in KEYS], "GET": [("GET", key) for key in KEYS]}
+VALUE = "v" * 64
+LOADS: dict[str, list[tuple[str, ...]]] = {
+    "SET": [("SET", key, VALUE) for key in KEYS],
+    "GET": [("GET", key) for key in KEYS],
+    "HSET": [("HSET", f"h{key}", "user", "1234", "seen", "1700000000", "data", VALUE) for key in KEYS],
+    "MGET of 10": [("MGET", *KEYS[start : start + 10]) for start in range(0, len(KEYS), 10)],
+}
 BATCH_COUNT = 100
 ROUND_COUNT = 5
 
@@ -42,9 +48,9 @@ class Counted(Server):
 def count_round(server: Counted, load: str) -> float:
     """Returns the instructions for one command."""
     with server.connect() as client:
-        for start in range(0, len(KEYS), BATCH_COUNT):
+        for start in range(0, len(LOADS[load]), BATCH_COUNT):
             client.pipeline(LOADS[load][start : start + BATCH_COUNT])
-    return server.take_count() / len(KEYS)
+    return server.take_count() / len(LOADS[load])
 
 
 def main() -> int:
@@ -53,7 +59,7 @@ def main() -> int:
     parser.add_argument("--leader", action="store_true", help="make each server the only member of a cluster")
     options = parser.parse_args()
     ports = ["cluster"] if options.leader else []
-    print("| program | SET | GET |\n|---|---:|---:|")
+    print(f"| program | {' | '.join(LOADS)} |\n|---|{'---:|' * len(LOADS)}")
     for program in options.programs:
         with (
             tempfile.TemporaryDirectory() as path,
@@ -64,7 +70,7 @@ def main() -> int:
             count_round(server, "SET")
             # Timers add to some rounds.
             counts = [min(count_round(server, load) for _ in range(ROUND_COUNT)) for load in LOADS]
-        print(f"| {program} | {counts[0]:,.0f} | {counts[1]:,.0f} |", flush=True)
+        print(f"| {program} |", *(f"{count:,.0f} |" for count in counts), flush=True)
     return 0
 
 
