@@ -45,7 +45,7 @@ def test_a_filter_may_exceed_one_gibibyte(server):
 
 
 @pytest.mark.long
-# A development build needs a minute for so many bytes, and several to read them as JSON.
+# So many bytes take a minute, and several as JSON.
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("kind", ["rdb", pytest.param("json", marks=pytest.mark.slow)])
 def test_a_filter_above_one_gibibyte_is_exported_and_imported(server, tmp_path, kind):
