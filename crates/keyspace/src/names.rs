@@ -131,7 +131,14 @@ pub fn split_version_entry(entry: &[u8]) -> Option<(Vec<u8>, u64)> {
 
 fn key_of(bucket: &[u8], rest: &[&[u8]]) -> Vec<u8> {
     assert!(is_bucket_name(bucket), "a command checks the name of its bucket");
-    [&[b"{", bucket, b"}"], rest].concat().concat()
+    let mut key = Vec::with_capacity(bucket.len() + 2 + rest.iter().map(|part| part.len()).sum::<usize>());
+    key.push(b'{');
+    key.extend_from_slice(bucket);
+    key.push(b'}');
+    for part in rest {
+        key.extend_from_slice(part);
+    }
+    key
 }
 
 /// The key of an access key.

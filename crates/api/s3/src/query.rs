@@ -27,7 +27,10 @@ fn must_be_unique(name: &str) -> bool {
 }
 
 fn decoded(text: &str) -> String {
-    let mut bytes = Vec::new();
+    if !text.bytes().any(|byte| matches!(byte, b'%' | b'+')) {
+        return text.to_owned();
+    }
+    let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     // A percent sign without two digits stands for itself, and does not stop the decoding of the others.
     while let Some(first) = rest.first() {
