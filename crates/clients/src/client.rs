@@ -199,6 +199,7 @@ impl Drop for Held<'_> {
 }
 
 /// Adds to a counter that only the caller writes.
+#[inline]
 fn add(counter: &AtomicU64, more: u64) {
     counter.store(counter.load(Ordering::Relaxed) + more, Ordering::Relaxed);
 }

@@ -169,8 +169,9 @@ impl Statistics {
     #[inline]
     pub fn count_lookups(&self, lookups: Lookups) {
         if lookups != Lookups::default() {
-            self.count(Counter::Hits, lookups.hits);
-            self.count(Counter::Misses, lookups.misses);
+            let (shard, writer) = self.shard();
+            writer.add(&shard.counters[Counter::Hits as usize], lookups.hits);
+            writer.add(&shard.counters[Counter::Misses as usize], lookups.misses);
         }
     }
 

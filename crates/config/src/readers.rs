@@ -122,6 +122,7 @@ macro_rules! readers {
     ($($(#[$doc:meta])* $reader:ident: $type:ty = $name:literal;)*) => {
         impl Settings {
             $($(#[$doc])*
+            #[inline]
             pub fn $reader(&self) -> $type {
                 const ID: SettingId = SettingId::of($name);
                 self.number(ID) as $type

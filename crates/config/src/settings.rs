@@ -172,6 +172,7 @@ impl Settings {
     ///
     /// # Cost
     /// One relaxed load.
+    #[inline]
     pub fn number(&self, id: SettingId) -> i64 {
         self.numbers[id.index()].load(Ordering::Relaxed)
     }

@@ -18,7 +18,8 @@ use crate::placement::Placement;
 use crate::refuse;
 use crate::role::ensure_role_allows;
 use crate::run::{
-    Engine, Moment, Ran, Resolved, Retry, Scratch, Verdict, allowed, busy, has_yielded, partitions, refused,
+    Engine, Moment, PartitionIds, Ran, Resolved, Retry, Scratch, Verdict, allowed, busy, has_yielded, partitions,
+    refused,
 };
 use crate::runner::{Mode, Runner, Work};
 use crate::scripts::run::flags_of;
@@ -26,6 +27,7 @@ use crate::session::Session;
 use crate::spec::{Flags, Scope};
 use crate::transaction::{Transaction, selected_by};
 use base::{DbId, PartitionId};
+use keyspace::hashed::KeyCursor;
 use keyspace::{BeginError, Keyspace, Tx};
 use smallvec::SmallVec;
 use wire::args::Args;
@@ -204,12 +206,12 @@ fn exec_locked<'e>(runner: &mut Runner<'e>, transaction: &'e Transaction) -> Ran
 }
 
 /// The partitions of all queued commands and watched keys, ascending.
-pub fn locks(keyspace: &Keyspace, transaction: &Transaction) -> SmallVec<[PartitionId; 4]> {
-    let mut ids: SmallVec<[PartitionId; 4]> = SmallVec::new();
+pub fn locks(keyspace: &Keyspace, transaction: &Transaction) -> PartitionIds {
+    let mut ids: PartitionIds = SmallVec::new();
     for (resolved, args) in transaction.commands() {
         match resolved.spec.scope {
             Scope::Each | Scope::Whole | Scope::Script => return keyspace.ids().collect(),
-            _ => ids.extend(partitions(keyspace, resolved.spec, &args).into_iter().flatten()),
+            _ => ids.extend(partitions(keyspace, resolved.spec, &args, &KeyCursor::default()).into_iter().flatten()),
         }
     }
     ids.extend(transaction.watched().map(|(_, key, _)| keyspace.partition_of(key)));

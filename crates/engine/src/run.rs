@@ -25,8 +25,10 @@ use crate::spec::{Flags, Keys, Scope, Spec};
 use crate::state::CommandState;
 use crate::table::{Row, Table, full_name};
 use crate::transaction::Transaction;
+use base::ids::PARTITION_COUNT_MAX;
 use base::{DbId, PartitionId};
 use journal::{Journal, Position};
+use keyspace::hashed::{HashedKeys, KeyCursor};
 use keyspace::key_set::KeySet;
 use keyspace::waiting::Ready;
 use keyspace::{BeginError, Garbage, Keyspace, Lookups, Spilled};
@@ -61,6 +63,8 @@ pub struct Engine<'e> {
 #[derive(Default)]
 pub struct Scratch {
     pub(crate) effects: Vec<u8>,
+    /// The keys that the connection has hashed already.
+    pub hashed: HashedKeys,
     /// Removed values. The connection hands them to the thread that frees them.
     pub garbage: Vec<Garbage>,
     /// Key lookups of commands that only read. The connection hands them to the statistics.
@@ -307,7 +311,7 @@ pub fn run(
     if let Err(error) = admit(engine, resolved, session, &args, moment, is_large.then_some(&scratch.memory)) {
         return refused(session, &error, out, scratch);
     }
-    let ids = match partitions(engine.keyspace, spec, &args) {
+    let ids = match partitions(engine.keyspace, spec, &args, &scratch.hashed.cursor()) {
         Some(_) if scratch.resumed.as_ref().is_some_and(|state| state.locks_all) => engine.keyspace.ids().collect(),
         Some(ids) => ids,
         None if spec.scope == Scope::Script => {
@@ -530,22 +534,40 @@ fn only_listens(resolved: Resolved) -> Error {
     )
 }
 
-/// The partitions to lock, in ascending order; `None` if there are none.
-#[inline]
-pub(crate) fn partitions(keyspace: &Keyspace, spec: &Spec, args: &Args<'_>) -> Option<SmallVec<[PartitionId; 4]>> {
-    match spec.scope {
-        Scope::Nothing | Scope::Each | Scope::Queued | Scope::Script => None,
-        Scope::Whole => Some(keyspace.ids().collect()),
-        Scope::Keys => {
-            let mut ids = SmallVec::new();
-            if let Keys::Range { first: 1, last: 1, .. } = spec.keys {
-                ids.push(keyspace.partition_of(args.at(1)));
-                return Some(ids);
-            }
-            spec.keys.each_name(args, |key| ids.push(keyspace.partition_of(key)));
-            ids.sort_unstable();
-            ids.dedup();
-            Some(ids)
+/// Partitions, in ascending order. Those of most commands need no allocation.
+pub type PartitionIds = SmallVec<[PartitionId; 12]>;
+
+/// The partitions to lock; `None` if there are none.
+#[inline(always)]
+pub(crate) fn partitions(
+    keyspace: &Keyspace,
+    spec: &Spec,
+    args: &Args<'_>,
+    hashed: &KeyCursor<'_>,
+) -> Option<PartitionIds> {
+    match (spec.scope, &spec.keys) {
+        (Scope::Keys, Keys::Range { first: 1, last: 1, .. }) => {
+            Some(SmallVec::from_slice(&[keyspace.partition_of_slot(hashed.slot_of(args.at(1)))]))
+        }
+        (Scope::Keys, keys) => Some(partitions_of_keys(keyspace, keys, args, hashed)),
+        (Scope::Whole, _) => Some(keyspace.ids().collect()),
+        (Scope::Nothing | Scope::Each | Scope::Queued | Scope::Script, _) => None,
+    }
+}
+
+fn partitions_of_keys(keyspace: &Keyspace, keys: &Keys, args: &Args<'_>, hashed: &KeyCursor<'_>) -> PartitionIds {
+    // A bit for each partition sorts them, and removes duplicates.
+    let mut words = [0u64; PARTITION_COUNT_MAX as usize / 64];
+    keys.each_name(args, |key| {
+        let index = keyspace.partition_of_slot(hashed.slot_of(key)).index();
+        words[index / 64] |= 1 << (index % 64);
+    });
+    let mut ids = SmallVec::new();
+    for (first, mut word) in (0..keyspace.partition_count()).step_by(64).zip(words) {
+        while word != 0 {
+            ids.push(PartitionId(first + word.trailing_zeros() as u16));
+            word &= word - 1;
         }
     }
+    ids
 }

@@ -20,6 +20,8 @@ use crate::session::Session;
 use crate::spec::Flags;
 use crate::transaction::Transaction;
 use base::PartitionId;
+use keyspace::index::Purpose;
+use keyspace::tx::{Expected, LockedPartitions};
 use keyspace::waiting::Ready;
 use keyspace::{Begin, BeginError, Committed, Garbage, Lookups, Tx};
 use std::cell::Cell;
@@ -111,20 +113,18 @@ impl<'e> Runner<'e> {
             quotas::eviction::make_room(engine, moment, scratch);
         }
         let Engine { keyspace, journal, table, host, observer } = engine;
-        let Scratch { effects, garbage, lookups, grown_bytes, ready, apart, memory, resumed, may_yield, .. } = scratch;
+        let Scratch {
+            effects, hashed, garbage, lookups, grown_bytes, ready, apart, memory, resumed, may_yield, ..
+        } = scratch;
         let state = resumed.take();
         let moment = &Cell::new(*moment);
-        let begin = || {
-            let Moment { now, clock, .. } = moment.get();
-            Begin { db: session.db, now, clock, no_touch: session.no_touch }
-        };
-        let tx = if mode.checks().is_turned_away {
+        let locks = if mode.checks().is_turned_away {
             let may_yield = *may_yield;
             let yields =
                 move || may_yield && observer.resume_after_wait().inspect(|later| moment.set(*later)).is_none();
-            Tx::begin_or_yield(keyspace, journal, partitions, || session.needs(flags), yields, begin, effects)?
+            LockedPartitions::take_or_yield(keyspace, partitions, || session.needs(flags), yields)?
         } else {
-            Tx::begin(keyspace, journal, partitions, begin(), effects)
+            LockedPartitions::take(keyspace, partitions)
         };
         let moment = moment.get();
         if session.receipts.as_ref().is_some_and(|receipts| !receipts.admits(journal.term())) {
@@ -133,10 +133,15 @@ impl<'e> Runner<'e> {
         let is_alone = !has_steps;
         let reply =
             if is_alone { Reply::with_apart(out, session.protocol, apart) } else { Reply::new(out, session.protocol) };
+        let only_reads = is_alone && flags.has(Flags::READONLY);
+        let reply = reply.limited(memory, only_reads);
+        let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
+        let expected =
+            Expected { hashed: hashed.cursor(), purpose: if only_reads { Purpose::Read } else { Purpose::Change } };
         let call = Call {
             args,
-            reply: reply.limited(memory, is_alone && flags.has(Flags::READONLY)),
-            tx,
+            reply,
+            tx: Tx::over(locks, keyspace, journal, begin, expected, effects),
             session,
             table,
             host,

@@ -23,6 +23,7 @@ pub enum Arity {
 
 impl Arity {
     /// Whether `count` arguments will do.
+    #[inline]
     pub fn allows(self, count: usize) -> bool {
         match self {
             Arity::Exactly(exact) => count == usize::from(exact),
@@ -230,6 +231,13 @@ pub enum Keys {
     },
 }
 
+/// The positions from `first` to `last` among `count` arguments. A negative `last` counts from the end.
+#[inline]
+fn key_range(first: u8, last: i8, count: usize) -> std::ops::Range<usize> {
+    let last = if last < 0 { count as isize + isize::from(last) } else { isize::from(last) };
+    usize::from(first)..usize::try_from(last).unwrap_or(0).min(count.saturating_sub(1)) + 1
+}
+
 impl Keys {
     /// The first argument is the only key.
     pub const ONE: Keys = Keys::Range { first: 1, last: 1, step: 1 };
@@ -248,7 +256,15 @@ impl Keys {
     /// Calls `each` with the name of every key; see [`Keys::each`].
     #[inline]
     pub fn each_name<'a>(self, args: &Args<'a>, mut each: impl FnMut(&'a [u8])) {
-        self.each(args, |index| each(self.name_at(args, index)));
+        match self {
+            // A loop of its own, because the general one is too large to be inlined.
+            Keys::Range { first, last, step } => {
+                for index in key_range(first, last, args.count()).step_by(step.into()) {
+                    each(args.at(index));
+                }
+            }
+            _ => self.each(args, |index| each(self.name_at(args, index))),
+        }
     }
 
     /// Calls `each` with the position of every key among the arguments. Positions beyond the last argument are left
@@ -258,11 +274,7 @@ impl Keys {
         let number_at = |index: usize| args.nth(index).and_then(parse_u64).and_then(|n| usize::try_from(n).ok());
         match self {
             Keys::None => {}
-            Keys::Range { first, last, step } => {
-                let end = if last < 0 { count as isize + isize::from(last) } else { isize::from(last) };
-                let end = usize::try_from(end).unwrap_or(0).min(count.saturating_sub(1));
-                (usize::from(first)..=end).step_by(usize::from(step)).for_each(each);
-            }
+            Keys::Range { first, last, step } => key_range(first, last, count).step_by(step.into()).for_each(each),
             Keys::Counted { count_at, also, step } => {
                 if also != 0 && usize::from(also) < count {
                     each(usize::from(also));

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 
 /// The hash index of one database in one partition. It owns the entries and the slabs that hold them.
 #[derive(Default)]
-#[repr(C)] // Every lookup writes `recent`, so it must not share a cache line with `table`, which all cores read.
+#[repr(C)] // Every change writes `recent`, so it must not share a cache line with `table`, which all cores read.
 pub struct Index {
     table: Table,
     slabs: Slabs,
@@ -51,8 +51,18 @@ pub struct Index {
         reason = "nearly all databases have no queue, and each partition has 51 databases"
     )]
     queues: Option<Box<BTreeMap<u64, u32>>>,
-    /// A cache of the last lookup: a command looks up its key, and then its effect looks it up again.
+    /// A cache of the last lookup: a write looks up its key, and then its effect looks it up again.
     recent: Cell<Recent>,
+}
+
+/// Why a key is looked up. That affects only the cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// It may be changed, so the lookup is cached for its effect.
+    #[default]
+    Change,
+    /// It is only read. Caching the lookup would take a cache line from the other cores.
+    Read,
 }
 
 /// An entry that was found: the hash of its key, its place, and the slot there.
@@ -229,24 +239,60 @@ impl Index {
     /// As [`Index::find`], with the entry.
     #[inline]
     pub fn find_entry(&self, hash: u64, key: &[u8]) -> Option<(Place, EntryRef<'_>)> {
-        let recent = self.recent.get();
-        if recent.hash == hash && recent.place != Place::NOWHERE {
-            let entry = self.entry(recent.place);
-            if is_same_name(entry.key(), key) {
-                return Some((recent.place, entry));
-            }
-        }
-        self.look_up(hash, key)
+        self.peek(hash, key, Purpose::Change)
     }
 
-    fn look_up(&self, hash: u64, key: &[u8]) -> Option<(Place, EntryRef<'_>)> {
-        // SAFETY: slots in the table are live; `&self` keeps them so.
-        let (place, slot) =
-            self.table.find_slot(hash, |slot| is_same_name(unsafe { Slot(slot).entry() }.key(), key))?;
-        let slot = Slot(slot);
-        self.recent.set(Recent { hash, place, slot });
-        // SAFETY: as above.
+    /// As [`Index::find_entry`], and sets the access clock to the result of `touched`. If that is `None`, the key counts as absent.
+    #[inline(always)]
+    pub(crate) fn find_and_touch(
+        &mut self,
+        hash: u64,
+        key: &[u8],
+        purpose: Purpose,
+        touched: impl FnOnce(&EntryRef<'_>) -> Option<u32>,
+    ) -> Option<(Place, EntryRef<'_>)> {
+        let (place, mut slot) = self.find_slot(hash, key, purpose)?;
+        // SAFETY: as in `look_up`.
+        let entry = unsafe { slot.entry() };
+        let access = touched(&entry)?;
+        if access != entry.access() {
+            // SAFETY: as in `change_value`; `entry` is not used again.
+            slot = unsafe { slot.with_access(access) };
+            self.set_slot(place, slot);
+        }
+        // SAFETY: as in `look_up`.
         Some((place, unsafe { slot.entry() }))
+    }
+
+    /// As [`Index::find_entry`], for any purpose.
+    #[inline(always)]
+    pub(crate) fn peek(&self, hash: u64, key: &[u8], purpose: Purpose) -> Option<(Place, EntryRef<'_>)> {
+        // SAFETY: as in `look_up`.
+        self.find_slot(hash, key, purpose).map(|(place, slot)| (place, unsafe { slot.entry() }))
+    }
+
+    #[inline(always)]
+    fn find_slot(&self, hash: u64, key: &[u8], purpose: Purpose) -> Option<(Place, Slot)> {
+        let Recent { hash: recent_hash, place, slot } = self.recent.get();
+        if purpose == Purpose::Change
+            && recent_hash == hash
+            && place != Place::NOWHERE
+            && is_same_name(self.entry(place).key(), key)
+        {
+            return Some((place, slot));
+        }
+        let (place, slot) = self.look_up(hash, key)?;
+        if purpose == Purpose::Change {
+            self.recent.set(Recent { hash, place, slot });
+        }
+        Some((place, slot))
+    }
+
+    #[inline(never)]
+    fn look_up(&self, hash: u64, key: &[u8]) -> Option<(Place, Slot)> {
+        // SAFETY: slots in the table are live; `&self` keeps them so.
+        let is_match = |slot| is_same_name(unsafe { Slot(slot).entry() }.key(), key);
+        self.table.find_slot(hash, is_match).map(|(place, slot)| (place, Slot(slot)))
     }
 
     /// The slot at `place`.
@@ -260,7 +306,7 @@ impl Index {
 
     /// Replaces the slot at `place`, whose entry stays there. `insert` and `remove`, which move entries, update
     /// `recent` themselves.
-    #[inline]
+    #[inline(always)]
     fn set_slot(&mut self, place: Place, slot: Slot) {
         let place = self.table.set(place, slot.0);
         let recent = self.recent.get_mut();

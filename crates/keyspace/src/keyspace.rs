@@ -9,11 +9,11 @@ use crate::partition::Partition;
 use crate::share::ShareState;
 use crate::stats::Sizes;
 use crate::stream::BlockLimits;
+use crate::table::BucketHints;
 use crate::usage::Usage;
 use crate::victims::Victims;
-use base::PartitionId;
-use base::Wait;
 use base::slot::{SLOT_COUNT, slot_of};
+use base::{DB_COUNT, DbId, PartitionId, Wait};
 use journal::Position;
 use journal::{LONG_WAIT_AFTER, LongWait};
 use parking_lot::{Mutex, MutexGuard};
@@ -65,6 +65,8 @@ pub struct Keyspace {
     /// The partition from which keys are evicted next.
     pub(crate) eviction_hand: AtomicUsize,
     pub(crate) victims: Box<Victims>,
+    /// See [`Keyspace::bucket_hints`].
+    bucket_hints: [OnceLock<Box<[BucketHints]>>; DB_COUNT],
     /// See [`Keyspace::take_blob_file_changes`].
     blob_file_changes: Mutex<Vec<(Position, BlobFileChanges)>>,
 }
@@ -109,6 +111,7 @@ impl Keyspace {
             key_store: OnceLock::new(),
             eviction_hand: AtomicUsize::new(0),
             victims: Box::default(),
+            bucket_hints: Default::default(),
             blob_file_changes: Mutex::default(),
         }
     }
@@ -383,6 +386,12 @@ impl Keyspace {
     #[inline]
     pub(crate) fn lock_address(&self, id: PartitionId) -> *const u8 {
         std::ptr::from_ref(&self.partitions[id.index()]).cast()
+    }
+
+    /// The hints for the tables of a database, by partition.
+    #[inline]
+    pub(crate) fn bucket_hints(&self, db: DbId) -> &[BucketHints] {
+        self.bucket_hints[usize::from(db.0)].get_or_init(|| self.ids().map(|_| BucketHints::default()).collect())
     }
 
     /// Locks one partition if it is free.

@@ -33,6 +33,7 @@ pub mod excerpt;
 pub mod fetch;
 pub mod filter;
 pub mod hash;
+pub mod hashed;
 pub mod hasher;
 pub mod headroom;
 pub mod index;

@@ -5,20 +5,21 @@
 //! prefetching lets them overlap. (The idea is Valkey's memory access amortization, 2024; here for each connection,
 //! without threads.)
 //!
-//! A lock instruction waits for the address translation of earlier prefetches. So each step first collects the addresses
-//! of all keys under their locks, and then prefetches them together.
+//! The address of a key's bucket comes from [hints](crate::table::BucketHints), without a lock. Each further step reads the
+//! table, so it tries the partition's lock. A lock instruction waits for the address translation of earlier prefetches. So a
+//! step first collects the addresses of all keys, and then prefetches them together.
 //!
 //! Prefetching is only an optimization: no reply depends on it.
 
 #![expect(unsafe_code, reason = "prefetch instructions are intrinsics; entries behind candidates are read")]
 
 use crate::entry::{Slot, Stored};
+use crate::hashed::{KEYS_MAX, KeyHash};
 use crate::hasher::hash_bytes;
 use crate::index::Index;
 use crate::keyspace::Keyspace;
 use crate::partition::Partition;
-use crate::table::Within;
-use crate::table::{ChainLevel, Table};
+use crate::table::{BucketHints, ChainLevel, Table, Within};
 use crate::value::Value;
 use base::{DbId, PartitionId};
 use smallvec::SmallVec;
@@ -30,11 +31,13 @@ const BLOCK_LINES: [usize; 3] = [0, 64, 112];
 /// Longer elements are not prefetched, because hashing them costs more than a cache miss.
 const ELEMENT_BYTES_MAX: usize = 1 << 10;
 
-/// Further keys of a batch are not prefetched, because they would push the first ones out of the cache.
-const KEYS_MAX: usize = 256;
-
-/// The addresses that one step prefetches.
-type Lines = SmallVec<[*const u8; 64]>;
+/// What one step prefetches. These are plain numbers, because the memory may be freed once its lock is released.
+#[derive(Default)]
+struct Addresses {
+    /// The starts of blocks; see [`BLOCK_LINES`].
+    blocks: SmallVec<[usize; 48]>,
+    lines: SmallVec<[usize; 64]>,
+}
 
 /// What a command reads of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +64,8 @@ struct Run {
     has_collection: bool,
     /// Its part of `LookAhead::elements`.
     elements: Range<usize>,
+    /// The address that the hints gave for its first bucket, or 0.
+    guess: usize,
     /// The bucket in which the key is expected.
     level: ChainLevel,
     step: Step,
@@ -80,22 +85,22 @@ enum Step {
 }
 
 impl LookAhead {
-    /// Notes a key for the next [`LookAhead::fetch`].
+    /// Notes a key for the next [`LookAhead::fetch`]. Keys beyond a limit are left out, because they would push the first ones out
+    /// of the cache.
     ///
     /// # Cost
-    /// Hashing the key and the element. If the key equals the previous one, it gets no new run.
+    /// Hashing the element. If the key equals the previous one, it gets no new run.
     #[inline]
-    pub fn note(&mut self, keyspace: &Keyspace, key: &[u8], depth: Depth<'_>) {
+    pub fn note(&mut self, keyspace: &Keyspace, KeyHash { hash, slot }: KeyHash, depth: Depth<'_>) {
         if self.runs.len() == KEYS_MAX {
             return;
         }
-        let hash = hash_bytes(key);
         if self.runs.last().is_none_or(|run| run.hash != hash) {
-            let (partition, elements) = (keyspace.partition_of(key), self.elements.len()..self.elements.len());
+            let (partition, elements) = (keyspace.partition_of_slot(slot), self.elements.len()..self.elements.len());
             // Another core may have used the lock last.
-            prefetch(keyspace.lock_address(partition));
+            prefetch_for_write(keyspace.lock_address(partition));
             let (level, step) = (ChainLevel::First, Step::Bucket);
-            self.runs.push(Run { partition, hash, has_collection: false, elements, level, step });
+            self.runs.push(Run { partition, hash, has_collection: false, elements, guess: 0, level, step });
         }
         if let (Depth::Collection(element), Some(run)) = (depth, self.runs.last_mut()) {
             run.has_collection = true;
@@ -107,75 +112,98 @@ impl LookAhead {
     /// Prefetches and forgets everything that was noted, one step at a time for all keys. For a single key it prefetches
     /// only the bucket, because waiting for further steps would take as long as the command itself.
     pub fn fetch(&mut self, keyspace: &Keyspace, db: DbId) {
-        self.each_line(keyspace, db, prefetch);
+        self.each_line(keyspace, db, |address| prefetch(std::ptr::without_provenance(address)));
     }
 
     #[inline]
-    fn each_line(&mut self, keyspace: &Keyspace, db: DbId, mut each: impl FnMut(*const u8)) {
-        let is_single = self.runs.len() < 2 && self.elements.len() < 2;
-        let (mut lines, mut is_done) = (Lines::new(), false);
+    fn each_line(&mut self, keyspace: &Keyspace, db: DbId, mut each: impl FnMut(usize)) {
+        let LookAhead { runs, elements } = self;
+        // No later step would correct the hints for a single key, so its bucket is found under the lock.
+        let is_single = runs.len() < 2 && elements.len() < 2;
+        let hints = if is_single { &[] } else { keyspace.bucket_hints(db) };
+        if !is_single {
+            for run in runs.iter_mut() {
+                run.step = Step::Entry;
+                if let Some(guess) = hints[run.partition.index()].guess(run.hash) {
+                    run.guess = guess;
+                    each(guess);
+                }
+            }
+        }
+        let mut is_done = false;
         while !is_done {
             is_done = true;
-            for run in self.runs.iter_mut().filter(|run| run.step != Step::Done) {
+            let addresses = &mut Addresses::default();
+            for run in runs.iter_mut().filter(|run| run.step != Step::Done) {
                 run.step = match keyspace.try_lock(run.partition) {
-                    Some(partition) => run.advance(partition.index(partition.physical(db)), &self.elements, &mut lines),
+                    Some(partition) => run.advance(partition.index(partition.physical(db)), hints, elements, addresses),
                     None => Step::Done,
                 };
-                is_done &= is_single || run.step == Step::Done;
+                is_done &= run.step == Step::Done;
             }
-            lines.iter().copied().for_each(&mut each);
-            lines.clear();
+            for start in &addresses.blocks {
+                for offset in BLOCK_LINES {
+                    each(start.wrapping_add(offset));
+                }
+            }
+            addresses.lines.iter().copied().for_each(&mut each);
         }
-        self.runs.clear();
-        self.elements.clear();
+        runs.clear();
+        elements.clear();
     }
 }
 
 impl Run {
-    /// Adds the addresses of its step to `lines`. Returns the next step.
-    #[inline]
-    fn advance(&mut self, index: &Index, elements: &[u64], lines: &mut Lines) -> Step {
+    /// Adds the addresses of its step. Returns the next step.
+    #[inline(always)]
+    fn advance(&mut self, index: &Index, hints: &[BucketHints], elements: &[u64], addresses: &mut Addresses) -> Step {
         let table = index.table();
         if self.step == Step::Bucket {
-            return if add_bucket(table, self.hash, self.level, lines) { Step::Entry } else { Step::Done };
+            addresses.add_bucket(table, self.hash, ChainLevel::First);
+            return Step::Done;
         }
-        let mut candidates = table.candidates(self.hash, self.level);
-        let Some(slot) = candidates.next() else {
+        let Some((bucket, candidate)) = table.probe(self.hash, self.level) else { return Step::Done };
+        if self.guess != bucket && (self.step, self.level) == (Step::Entry, ChainLevel::First) {
+            hints[self.partition.index()].learn(table, self.hash);
+        }
+        let Some(slot) = candidate else {
             let was_first = std::mem::replace(&mut self.level, ChainLevel::Second) == ChainLevel::First;
-            return if was_first && add_bucket(table, self.hash, self.level, lines) { Step::Entry } else { Step::Done };
+            let has_second = was_first && addresses.add_bucket(table, self.hash, ChainLevel::Second);
+            return if has_second { Step::Entry } else { Step::Done };
         };
         if self.step == Step::Entry {
-            add_block(Slot(slot).address(), lines);
-            candidates.for_each(|other| add_block(Slot(other).address(), lines));
-            lines.push(index.recent_address());
+            addresses.blocks.push(Slot(slot).address().addr());
+            // Its address is translated already, because it is beside the table.
+            prefetch(index.recent_address());
             return if self.has_collection { Step::Value } else { Step::Done };
         }
         // SAFETY: the slot came from the index's table, which is still borrowed.
         match unsafe { index.entry_of_slot(slot) }.stored() {
-            Stored::Boxed(value) => self.advance_within(value, &elements[self.elements.clone()], lines),
+            Stored::Boxed(value) => self.advance_within(value, &elements[self.elements.clone()], addresses),
             _ => Step::Done,
         }
     }
 
-    fn advance_within(&self, value: &Value, elements: &[u64], lines: &mut Lines) -> Step {
+    #[inline(never)]
+    fn advance_within(&self, value: &Value, elements: &[u64], addresses: &mut Addresses) -> Step {
         if self.step == Step::Value {
-            let start = std::ptr::from_ref(value).cast::<u8>();
-            lines.extend([start, start.wrapping_add(size_of::<Value>() - 1)]);
+            let start = std::ptr::from_ref(value).addr();
+            addresses.lines.extend([start, start + size_of::<Value>() - 1]);
             return Step::Contents;
         }
         let mut next = Step::Done;
         match value.within() {
-            Within::Bytes(bytes) => add_block(bytes.as_ptr(), lines),
+            Within::Bytes(bytes) => addresses.blocks.push(bytes.as_ptr().addr()),
             Within::Table(table) => {
                 for hash in elements.iter().copied() {
                     if self.step == Step::Contents {
-                        add_bucket(table, hash, ChainLevel::First, lines);
+                        addresses.add_bucket(table, hash, ChainLevel::First);
                         next = Step::Elements;
-                    } else if let Some(slot) = table.candidates(hash, ChainLevel::First).next() {
-                        lines.push(slot as *const u8);
+                    } else if let Some(slot) = table.candidate(hash, ChainLevel::First) {
+                        addresses.lines.push(slot as usize);
                     } else if self.step == Step::FarElements {
-                        lines.extend(table.candidates(hash, ChainLevel::Second).map(|slot| slot as *const u8));
-                    } else if add_bucket(table, hash, ChainLevel::Second, lines) {
+                        addresses.lines.extend(table.candidate(hash, ChainLevel::Second).map(|slot| slot as usize));
+                    } else if addresses.add_bucket(table, hash, ChainLevel::Second) {
                         next = Step::FarElements;
                     }
                 }
@@ -186,16 +214,11 @@ impl Run {
     }
 }
 
-/// Returns whether the bucket exists.
-#[inline]
-fn add_bucket(table: &Table, hash: u64, level: ChainLevel, lines: &mut Lines) -> bool {
-    table.line_of(hash, level).map(|line| lines.push(line)).is_some()
-}
-
-#[inline]
-fn add_block(start: *const u8, lines: &mut Lines) {
-    for offset in BLOCK_LINES {
-        lines.push(start.wrapping_add(offset));
+impl Addresses {
+    /// Returns whether the bucket exists.
+    #[inline]
+    fn add_bucket(&mut self, table: &Table, hash: u64, level: ChainLevel) -> bool {
+        table.line_of(hash, level).map(|line| self.lines.push(line.addr())).is_some()
     }
 }
 
@@ -245,6 +268,18 @@ pub(crate) fn prefetch(address: *const u8) {
     let _ = address;
 }
 
+/// As [`prefetch`], but also takes the line from the other cores. Otherwise a write to it would wait for them again.
+#[inline(always)]
+fn prefetch_for_write(address: *const u8) {
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    // SAFETY: as in `prefetch`. The intrinsic would need a target feature, but processors without it ignore the instruction.
+    unsafe {
+        std::arch::asm!("prefetchw [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+    }
+    #[cfg(not(all(target_arch = "x86_64", not(miri))))]
+    prefetch(address);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -261,9 +296,9 @@ mod tests {
             let place = partition.put_string(0, &key, None, &[b'v'; 200], &stamp);
             // The last keys are the most likely ones to be in a second bucket.
             if 2 * KEYS_MAX <= number {
-                ahead.note(&keyspace, &key, Depth::Collection(None));
+                ahead.note(&keyspace, KeyHash::of(&key), Depth::Collection(None));
             }
-            partition.index(0).entry(place).block().as_ptr().cast_const()
+            partition.index(0).entry(place).block().as_ptr().addr()
         };
         let entries: Vec<_> = (0..3 * KEYS_MAX + 50).map(put).collect();
         let mut lines = Vec::new();
@@ -272,5 +307,24 @@ mod tests {
         // A few keys have the same tag as an earlier one of their chain.
         assert!((KEYS_MAX * 9 / 10..=KEYS_MAX).contains(&count), "{count}");
         ahead.each_line(&keyspace, DbId(0), |_| panic!("the keys are forgotten"));
+    }
+
+    #[test]
+    fn known_buckets_are_prefetched_without_the_lock() {
+        let (keyspace, mut ahead) = (Keyspace::new(1), LookAhead::default());
+        let stamp = Stamp { version: Version(1), time: TimeMs(0), home: Home::NONE, access: 0 };
+        let keys = (0..100u64).map(u64::to_le_bytes);
+        let mut prefetched = || {
+            let mut lines = Vec::new();
+            keys.clone().for_each(|key| ahead.note(&keyspace, KeyHash::of(&key), Depth::Entry));
+            ahead.each_line(&keyspace, DbId(0), |line| lines.push(line));
+            lines
+        };
+        keys.clone().for_each(|key| _ = keyspace.lock(PartitionId(0)).put_string(0, &key, None, b"v", &stamp));
+        prefetched();
+        let partition = keyspace.lock(PartitionId(0));
+        let bucket_of =
+            |key: [u8; 8]| partition.index(0).table().line_of(hash_bytes(&key), ChainLevel::First).unwrap().addr();
+        assert_eq!(prefetched(), keys.clone().map(bucket_of).collect::<Vec<_>>());
     }
 }

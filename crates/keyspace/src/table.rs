@@ -21,8 +21,10 @@
 //! Invariants: only a full bucket has a child; a slot is in the chain of the bucket that its hash addresses; `count` is
 //! the number of slots in use.
 
+mod hints;
 mod walk;
 
+pub(crate) use hints::BucketHints;
 pub(crate) use walk::mixed;
 pub use walk::{Slots, TableBytes};
 
@@ -193,6 +195,19 @@ pub fn point_of(hash: u64) -> u64 {
     hash.reverse_bits() >> (u64::BITS - CURSOR_BITS)
 }
 
+/// The low hash bits that address one of `main_count` buckets, which is not 0.
+#[inline(always)]
+fn mask_of(main_count: usize) -> u64 {
+    u64::MAX >> (main_count as u64).leading_zeros()
+}
+
+/// The main bucket that `hash` addresses in a table of this size.
+#[inline(always)]
+fn address_in(hash: u64, mask: u64, main_count: usize) -> usize {
+    let wide = (hash & mask) as usize;
+    if wide < main_count { wide } else { (hash & (mask >> 1)) as usize }
+}
+
 #[inline(always)]
 fn tag_of(hash: u64) -> u8 {
     (hash >> 56) as u8 | 1
@@ -247,13 +262,12 @@ impl Table {
     /// The main bucket that `hash` addresses now.
     #[inline(always)]
     fn address(&self, hash: u64) -> usize {
-        let wide = (hash & self.mask) as usize;
-        if wide < self.main_count { wide } else { (hash & (self.mask >> 1)) as usize }
+        address_in(hash, self.mask, self.main_count)
     }
 
     fn set_main_count(&mut self, count: usize) {
         self.main_count = count;
-        self.mask = (2 << count.ilog2()) - 1;
+        self.mask = mask_of(count);
     }
 
     /// How many low hash bits all entries of main bucket `index` share.
@@ -286,7 +300,7 @@ impl Table {
     }
 
     /// As [`Table::find`], with the slot.
-    #[inline]
+    #[inline(always)]
     pub fn find_slot(&self, hash: u64, mut is_match: impl FnMut(u64) -> bool) -> Option<(Place, u64)> {
         if self.count == 0 {
             return None;
@@ -313,7 +327,13 @@ impl Table {
     /// When no entry is there any more.
     #[inline]
     pub fn get(&self, place: Place) -> u64 {
-        let place = self.resolve(place);
+        let (bucket, index) = (self.bucket(place.bucket), usize::from(place.slot));
+        if bucket.tags[index] != 0 { bucket.slots[index] } else { self.get_moved(place) }
+    }
+
+    #[cold]
+    fn get_moved(&self, place: Place) -> u64 {
+        let place = self.follow(place);
         self.bucket(place.bucket).slots[usize::from(place.slot)]
     }
 
@@ -334,27 +354,32 @@ impl Table {
     /// Replaces the slot at `place` by another handle to an entry with the same hash. Returns the place that a search would.
     #[inline(always)]
     pub fn set(&mut self, place: Place, slot: u64) -> Place {
-        let place = self.resolve(place);
-        self.bucket_mut(place.bucket).slots[usize::from(place.slot)] = slot;
+        let (bucket, index) = (self.bucket_mut(place.bucket), usize::from(place.slot));
+        if bucket.tags[index] == 0 {
+            return self.set_moved(place, slot);
+        }
+        bucket.slots[index] = slot;
         place
     }
 
-    /// The slots of one bucket of `hash`'s chain whose tags match, so that the caller can prefetch what they point to.
-    #[inline]
-    pub fn candidates(&self, hash: u64, level: ChainLevel) -> impl Iterator<Item = u64> + '_ {
-        let tag = tag_of(hash);
-        let bucket = self.bucket_of(hash, level).unwrap_or(&Bucket::EMPTY);
-        let mut found = matches(bucket.tags, tag);
-        std::iter::from_fn(move || {
-            while found != 0 {
-                let slot = (found.trailing_zeros() / 8) as usize;
-                found &= found - 1;
-                if slot < bucket.slots_used_max() && bucket.tags[slot] == tag {
-                    return Some(bucket.slots[slot]);
-                }
-            }
-            None
-        })
+    #[cold]
+    fn set_moved(&mut self, place: Place, slot: u64) -> Place {
+        self.set(self.follow(place), slot)
+    }
+
+    /// The first slot in one bucket of `hash`'s chain whose tag matches, so that the caller can prefetch what it points to.
+    #[inline(always)]
+    pub fn candidate(&self, hash: u64, level: ChainLevel) -> Option<u64> {
+        self.probe(hash, level)?.1
+    }
+
+    /// The address of that bucket if it exists, and its [`Table::candidate`].
+    #[inline(always)]
+    pub(crate) fn probe(&self, hash: u64, level: ChainLevel) -> Option<(usize, Option<u64>)> {
+        let bucket = self.bucket_of(hash, level)?;
+        // The lowest match is never a false one, and the slot of a child has no tag.
+        let index = matches(bucket.tags, tag_of(hash)).trailing_zeros() / 8;
+        Some((std::ptr::from_ref(bucket).addr(), bucket.slots.get(index as usize).copied()))
     }
 
     #[inline(always)]
@@ -368,7 +393,7 @@ impl Table {
 
     /// The address of a cache line that [`Table::find`] of `hash` will read, for prefetching. To find the second
     /// bucket, the first one is read.
-    #[inline]
+    #[inline(always)]
     pub fn line_of(&self, hash: u64, level: ChainLevel) -> Option<*const u8> {
         self.bucket_of(hash, level).map(|bucket| std::ptr::from_ref(bucket).cast())
     }
@@ -636,14 +661,14 @@ mod tests {
         let mut found_count = [0, 0];
         for slot in 1..=COUNT {
             for (found, level) in found_count.iter_mut().zip([ChainLevel::First, ChainLevel::Second]) {
-                let candidates: Vec<u64> = table.candidates(hash_of(slot), level).collect();
-                assert!(candidates.iter().all(|other| (1..=COUNT).contains(other)), "{candidates:?}");
-                *found += u64::from(candidates.contains(&slot));
+                let candidate = table.candidate(hash_of(slot), level);
+                assert!(candidate.is_none_or(|other| (1..=COUNT).contains(&other)), "{candidate:?}");
+                *found += u64::from(candidate == Some(slot));
             }
         }
         let [first, second] = found_count;
         assert!(COUNT / 2 < first && COUNT / 10 < second && COUNT * 95 / 100 < first + second, "{first} {second}");
-        assert!(Table::new().candidates(hash_of(1), ChainLevel::First).next().is_none());
+        assert!(Table::new().candidate(hash_of(1), ChainLevel::First).is_none());
     }
 
     #[test]

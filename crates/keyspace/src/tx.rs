@@ -67,6 +67,7 @@ mod waiting;
 pub use abort::{Savepoint, UndoMemory};
 pub use copies::{ChangeMark, KeyChanges, read_keyed_effect};
 pub use names::Walk;
+pub use parts::LockedPartitions;
 pub use queue::Bodies;
 pub use queue_copy::SeparateBodies;
 pub use several::KeyState;
@@ -81,7 +82,8 @@ use crate::effect::Effect;
 use crate::entry::{EntryRef, Home, Stored};
 use crate::events::{Event, Interests, Notice};
 use crate::fetch::{self, Spilled};
-use crate::hasher::hash_bytes;
+use crate::hashed::KeyCursor;
+use crate::index::Purpose;
 use crate::keyspace::Keyspace;
 use crate::partition::{Applied, Partition, Stamp, has_expired};
 use crate::table::Place;
@@ -89,7 +91,6 @@ use crate::value::{Kind, Value};
 use crate::waiting::Ready;
 use base::{DbId, PartitionId, Reader, TimeMs, Version};
 use journal::{Journal, Position, ReadMode};
-use parking_lot::MutexGuard;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -114,6 +115,19 @@ pub struct FoundKey {
     /// The type when the key was found.
     kind: Kind,
     is_spilled: bool,
+}
+
+impl FoundKey {
+    #[inline(always)]
+    fn new(part: usize, db: u8, place: Place, entry: &EntryRef<'_>) -> FoundKey {
+        FoundKey {
+            part: part as u16,
+            db,
+            place,
+            kind: entry.kind(),
+            is_spilled: matches!(entry.stored(), Stored::Spilled),
+        }
+    }
 }
 
 /// The result of a transaction.
@@ -162,6 +176,9 @@ pub struct Tx<'a> {
     /// The most recently found key, cleared by any change. It saves a second lookup when a command then changes that
     /// key.
     last: Option<FoundKey>,
+    /// The keys that the connection has hashed already.
+    hashed: KeyCursor<'a>,
+    purpose: Purpose,
     /// The notifications that the listener has subscribed to.
     interests: Interests,
     /// Whether the lookup of an absent key is an event.
@@ -240,7 +257,7 @@ pub enum Needs {
 /// Why a transaction did not begin. Nothing happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BeginError {
-    /// It would have to wait for a slow script, or has yielded ([`Tx::begin_or_yield`]).
+    /// It would have to wait for a slow script, or has yielded ([`LockedPartitions::take_or_yield`]).
     Busy,
     /// This node is not the leader.
     NotLeader,
@@ -259,6 +276,15 @@ pub struct Begin {
     pub no_touch: bool,
 }
 
+/// What is known of a transaction's lookups in advance. It affects only their cost.
+#[derive(Default)]
+pub struct Expected<'a> {
+    /// The keys that it will probably look up, in that order.
+    pub hashed: KeyCursor<'a>,
+    /// Whether it only reads them.
+    pub purpose: Purpose,
+}
+
 impl<'a> Tx<'a> {
     /// Locks the partitions `ids`, which must be strictly ascending, and begins a transaction. `spare` is an effect
     /// buffer that successive transactions reuse.
@@ -273,8 +299,7 @@ impl<'a> Tx<'a> {
         begin: Begin,
         spare: &'a mut Vec<u8>,
     ) -> Tx<'a> {
-        let parts = Self::lock(ids, |id| Ok(keyspace.lock(id))).expect("a lock is taken sooner or later");
-        Self::over(parts, keyspace, journal, begin, spare)
+        Self::over(LockedPartitions::take(keyspace, ids), keyspace, journal, begin, Expected::default(), spare)
     }
 
     /// As [`Tx::begin`], for client commands. Fails if it would have to wait for a slow script, or if the command needs
@@ -288,55 +313,18 @@ impl<'a> Tx<'a> {
         begin: Begin,
         spare: &'a mut Vec<u8>,
     ) -> Result<Tx<'a>, BeginError> {
-        Self::begin_or_yield(keyspace, journal, ids, needs, || false, || begin, spare)
+        let locks = LockedPartitions::take_or_yield(keyspace, ids, needs, || false)?;
+        Ok(Self::over(locks, keyspace, journal, begin, Expected::default(), spare))
     }
 
-    /// As [`Tx::begin_command`]. It also fails if `yields` returns true, which it calls before and after each long wait
-    /// for a partition. It calls `begin` under the locks.
+    /// Begins a transaction in partitions of `keyspace` that are locked already.
     #[inline(always)]
-    pub fn begin_or_yield(
-        keyspace: &'a Keyspace,
-        journal: &'a Journal,
-        ids: &[PartitionId],
-        needs: impl Fn() -> Needs,
-        yields: impl Fn() -> bool + Copy,
-        begin: impl FnOnce() -> Begin,
-        spare: &'a mut Vec<u8>,
-    ) -> Result<Tx<'a>, BeginError> {
-        let lock = |id| {
-            let guard = keyspace.lock_unless_busy(id, yields).ok_or(BeginError::Busy)?;
-            if guard.is_closed && (guard.is_reloading || needs() == Needs::Leader) {
-                Err(BeginError::NotLeader)
-            } else {
-                Ok(guard)
-            }
-        };
-        let parts = Self::lock(ids, lock)?;
-        Ok(Self::over(parts, keyspace, journal, begin(), spare))
-    }
-
-    #[inline(always)]
-    fn lock(
-        ids: &[PartitionId],
-        lock: impl Fn(PartitionId) -> Result<MutexGuard<'a, Partition>, BeginError>,
-    ) -> Result<Parts<'a>, BeginError> {
-        debug_assert!(ids.is_sorted_by(|a, b| a < b), "partitions are locked in ascending order");
-        if let [id] = ids {
-            return Ok(Parts::One(Part::new(lock(*id)?)));
-        }
-        let mut parts = Vec::with_capacity(ids.len());
-        for id in ids {
-            parts.push(Part::new(lock(*id)?));
-        }
-        Ok(Parts::Several(parts))
-    }
-
-    #[inline(always)]
-    fn over(
-        parts: Parts<'a>,
+    pub fn over(
+        LockedPartitions(parts): LockedPartitions<'a>,
         keyspace: &'a Keyspace,
         journal: &'a Journal,
         begin: Begin,
+        Expected { hashed, purpose }: Expected<'a>,
         spare: &'a mut Vec<u8>,
     ) -> Tx<'a> {
         let Begin { db, now, clock, no_touch } = begin;
@@ -354,6 +342,8 @@ impl<'a> Tx<'a> {
             seen: Position::ZERO,
             lookups: Lookups::default(),
             last: None,
+            hashed,
+            purpose,
             interests: keyspace.interests(),
             reports_misses: false,
             flushes: false,
@@ -385,6 +375,7 @@ impl<'a> Tx<'a> {
     }
 
     /// Whether expired keys are kept (`import-mode`).
+    #[inline]
     pub fn keeps_expired(&self) -> bool {
         self.keyspace.keeps_expired()
     }
@@ -457,7 +448,8 @@ impl<'a> Tx<'a> {
     }
 
     fn part_among(&self, key: &[u8]) -> usize {
-        self.position_of(self.keyspace.partition_of(key)).expect("a command touches only keys it named")
+        let id = self.keyspace.partition_of_slot(self.hashed.slot_of(key));
+        self.position_of(id).expect("a command touches only keys it named")
     }
 
     /// Finds `key`, unless it is absent or has expired. Leaves its access clock alone.
@@ -491,31 +483,44 @@ impl<'a> Tx<'a> {
     /// As [`Tx::peek_at`], but does not find a cold key.
     #[inline(always)]
     fn resident_at(&self, part: usize, db: u8, key: &[u8]) -> Option<(FoundKey, EntryRef<'_>)> {
-        let (place, entry) = self.parts[part].guard.index(db).find_entry(hash_bytes(key), key)?;
-        if has_expired(entry.expires(), self.expiry_cutoff) {
-            return None;
-        }
-        let (kind, is_spilled) = (entry.kind(), matches!(entry.stored(), Stored::Spilled));
-        Some((FoundKey { part: part as u16, db, place, kind, is_spilled }, entry))
+        let (index, hash) = (self.parts[part].guard.index(db), self.hashed.hash_of(key));
+        let (place, entry) = index.peek(hash, key, self.purpose)?;
+        (!has_expired(entry.expires(), self.expiry_cutoff)).then(|| (FoundKey::new(part, db, place, &entry), entry))
     }
 
     /// Finds `key`, unless it is absent or has expired. Updates its access clock.
-    #[inline]
     pub fn find(&mut self, key: &[u8]) -> Option<FoundKey> {
-        let Some((found, entry)) = self.peek_in(self.part_of(key), key) else {
-            self.lookups.misses += 1;
-            if self.reports_misses {
-                self.report(Event::Miss, "keymiss", self.db, key);
-            }
-            return None;
-        };
-        let access = entry.access();
-        self.lookups.hits += 1;
-        if !self.no_touch {
-            self.touch_from(found, access);
+        let found = self.find_entry(key).map(|(found, _)| found);
+        if found.is_none() {
+            self.note_miss(key);
         }
+        found
+    }
+
+    /// As [`Tx::find`], with the entry. If there is none, the caller calls [`Tx::note_miss`].
+    #[inline(always)]
+    fn find_entry(&mut self, key: &[u8]) -> Option<(FoundKey, EntryRef<'_>)> {
+        let part = self.part_of(key);
+        let db = self.parts[part].guard.physical(self.db);
+        self.load(part, db, key);
+        let touched = |entry: &EntryRef<'_>| {
+            let is_current = !has_expired(entry.expires(), self.expiry_cutoff);
+            is_current.then(|| if self.no_touch { entry.access() } else { self.clock.touched(entry.access()) })
+        };
+        let index = &mut self.parts[part].guard.dbs[usize::from(db)].index;
+        let (place, entry) = index.find_and_touch(self.hashed.hash_of(key), key, self.purpose, touched)?;
+        let found = FoundKey::new(part, db, place, &entry);
+        self.lookups.hits += 1;
         self.last = Some(found);
-        Some(found)
+        Some((found, entry))
+    }
+
+    #[inline]
+    fn note_miss(&mut self, key: &[u8]) {
+        self.lookups.misses += 1;
+        if self.reports_misses {
+            self.report(Event::Miss, "keymiss", self.db, key);
+        }
     }
 
     /// As [`Tx::find`], but reuses the previous lookup if it found the same key. That access is then not counted again.
@@ -536,15 +541,7 @@ impl<'a> Tx<'a> {
     /// Updates the access clock of a key.
     #[inline]
     pub fn touch(&mut self, found: FoundKey) {
-        self.touch_from(found, self.entry(found).access());
-    }
-
-    #[inline]
-    fn touch_from(&mut self, found: FoundKey, access: u32) {
-        let touched = self.clock.touched(access);
-        if touched != access {
-            self.parts[usize::from(found.part)].guard.touch(found.db, found.place, touched);
-        }
+        self.set_access(found, self.clock.touched(self.entry(found).access()));
     }
 
     /// Sets a key's access clock (RESTORE … IDLETIME, FREQ).

@@ -172,6 +172,7 @@ impl Connection {
     async fn run_buffered(&mut self, batch: &mut Batch) -> Result<Next, End> {
         let input = self.share_input();
         let next = self.run_batches(&input, batch).await;
+        self.executor.scratch.hashed.clear();
         self.input = self.reclaim_input(input);
         if self.done == self.input.len() {
             self.input.clear();
@@ -199,6 +200,7 @@ impl Connection {
             for command in &batch.commands[..batch.count] {
                 let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
                 self.done = command.start + command.bytes;
+                self.executor.scratch.hashed.seek(command.first_key);
                 let progress = self.executor.try_execute(&args, &command.resolved, &mut moment);
                 if !matches!(progress, Progress::Finished) {
                     if progress.needs_disk() && !std::mem::replace(&mut has_read_ahead, true) {

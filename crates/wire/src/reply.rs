@@ -468,6 +468,7 @@ impl<'a> Reply<'a> {
     }
 
     /// The bytes written since `mark`.
+    #[inline]
     pub fn since(&self, mark: Mark) -> &[u8] {
         &self.out[mark.0..]
     }

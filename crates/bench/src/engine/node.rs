@@ -12,7 +12,10 @@ use base::DbId;
 use engine::run::Moment;
 use env::{Disk, RealClock, RealDisk, RealEntropy};
 use journal::{Position, SEGMENT_BYTES_DEFAULT, SyncMode};
+use keyspace::hashed::KeyHash;
+use keyspace::index::Purpose;
 use keyspace::prefetch::{Depth, LookAhead};
+use keyspace::tx::{Expected, LockedPartitions};
 use keyspace::{Begin, Garbage, Stop, Tx};
 use node::{MemoryLimit, MemoryPolicy, Node, Options, Running};
 use tempfile::TempDir;
@@ -70,9 +73,11 @@ impl EngineNode {
         self.node.moment()
     }
 
-    fn begin<'a>(&'a self, key: &[u8], moment: &Moment, effects: &'a mut Vec<u8>) -> Tx<'a> {
+    fn begin<'a>(&'a self, key: &[u8], moment: &Moment, purpose: Purpose, effects: &'a mut Vec<u8>) -> Tx<'a> {
         let begin = Begin { db: DB, now: moment.now, clock: moment.clock, no_touch: false };
-        Tx::begin(&self.node.keyspace, &self.node.journal, &[self.node.keyspace.partition_of(key)], begin, effects)
+        let keyspace = &self.node.keyspace;
+        let locks = LockedPartitions::take(keyspace, &[keyspace.partition_of(key)]);
+        Tx::over(locks, keyspace, &self.node.journal, begin, Expected { purpose, ..Expected::default() }, effects)
     }
 
     /// Copies the value of `key`, which must be in memory, to `out`.
@@ -82,7 +87,7 @@ impl EngineNode {
     #[inline]
     pub fn get(&self, key: &[u8], moment: &Moment, hands: &mut Hands, out: &mut Vec<u8>) {
         let Hands { effects, garbage, .. } = hands;
-        let mut tx = self.begin(key, moment, effects);
+        let mut tx = self.begin(key, moment, Purpose::Read, effects);
         let got = copy_string(&mut tx, key, out);
         tx.commit(garbage);
         assert_eq!(got, Got::Value, "a resident value is measured");
@@ -92,7 +97,7 @@ impl EngineNode {
     #[inline]
     pub fn look_ahead<'k>(&self, keys: impl Iterator<Item = &'k [u8; KEY_BYTES]>, hands: &mut Hands) {
         let keyspace = &self.node.keyspace;
-        keys.for_each(|key| hands.ahead.note(keyspace, key, Depth::Entry));
+        keys.for_each(|key| hands.ahead.note(keyspace, KeyHash::of(key), Depth::Entry));
         hands.ahead.fetch(keyspace, DB);
     }
 
@@ -109,7 +114,7 @@ impl EngineNode {
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
         let wanted = {
-            let mut tx = self.begin(key, moment, &mut hands.effects);
+            let mut tx = self.begin(key, moment, Purpose::Read, &mut hands.effects);
             assert_eq!(copy_string(&mut tx, key, out), Got::Spilled, "a spilled value is measured");
             tx.take_spilled()
         };
@@ -123,7 +128,7 @@ impl EngineNode {
     #[inline]
     pub fn put(&self, key: &[u8], value: &[u8], moment: &Moment, hands: &mut Hands) -> Position {
         let Hands { effects, garbage, .. } = hands;
-        let mut tx = self.begin(key, moment, effects);
+        let mut tx = self.begin(key, moment, Purpose::Change, effects);
         tx.put_string(key, value, None);
         let committed = tx.commit(garbage);
         if !garbage.is_empty() {

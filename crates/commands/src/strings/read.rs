@@ -59,7 +59,7 @@ pub(crate) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
         call.tx.string_length(key)?; // This counts the access.
         return Ok(flow);
     }
-    put(&mut call.reply, call.tx.string_for_reply(key)?);
+    call.tx.with_string(key, |string| put(&mut call.reply, string))?;
     Ok(Flow::Done)
 }
 
@@ -120,10 +120,11 @@ pub(crate) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
         tx.make_room();
         guard.check(reply, args.skip(1).iter())?;
-        match tx.string_for_reply(key) {
+        match tx.with_string(key, |string| put(reply, string)) {
+            Ok(()) => {}
             Err(Stop::Spilled) => is_missing = true,
             Err(Stop::Unreadable) => return Err(Error::Unreadable),
-            seen => put(reply, seen.unwrap_or(None)), // A key of another type gives null, not an error.
+            Err(Stop::WrongType) => put(reply, None),
         }
     }
     if is_missing { Err(Error::Spilled) } else { Ok(Flow::Done) }

@@ -31,6 +31,7 @@ use crate::session::Session;
 use crate::spec::{Flags, Scope, Spec};
 use base::{DB_COUNT, DbId, PartitionId};
 use journal::Position;
+use keyspace::hashed::KeyCursor;
 use keyspace::{Begin, BeginError, Keyspace, Tx};
 use script::{
     Called, Console, Debugger, Digest, Engine as Lua, Kind, Run, ScriptFlags, ScriptHost, Stop, Target, sha1_hex,
@@ -279,7 +280,7 @@ impl Stage<'_> {
             own.as_ref().map_or((engine.keyspace, Mode::Client), |own| (&own.keyspace, Mode::OnCopies));
         let ids = match own {
             Some(_) => keyspace.ids().collect(),
-            None => run::partitions(keyspace, resolved.spec, &args).unwrap_or_default(),
+            None => run::partitions(keyspace, resolved.spec, &args, &KeyCursor::default()).unwrap_or_default(),
         };
         let work =
             Work { mode, partitions: &ids, flags: resolved.spec.flags | Flags::RUNS_OTHERS, args, has_steps: true };

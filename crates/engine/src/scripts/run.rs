@@ -17,7 +17,7 @@ use crate::error::{Error, Limit};
 use crate::host::Host;
 use crate::nested::Origin;
 use crate::refuse;
-use crate::run::{self, Engine, Resolved};
+use crate::run::{self, Engine, PartitionIds, Resolved};
 use crate::runner::Mode;
 use crate::scripts::cache::{About, Running, Script, Scripts};
 use crate::scripts::debug;
@@ -169,7 +169,7 @@ pub(crate) fn locks(
     spec: &Spec,
     args: &Args<'_>,
     state: &mut CommandState,
-) -> SmallVec<[PartitionId; 4]> {
+) -> PartitionIds {
     state.located = if is_of_function(spec) {
         Some(locate_function(engine, args.at(1)))
     } else {

@@ -1,13 +1,15 @@
 //! The partitions that a transaction has locked. Nearly always there is only one, which needs no allocation.
 //!
-//! Deliberately not here: which partitions to lock, and in which order (`tx.rs`).
+//! Deliberately not here: which partitions to lock.
 //!
 //! Invariant: they are in ascending order, each once.
 
 use super::commit::{append_detached_or_stop, append_or_stop};
+use super::{BeginError, Needs};
 use crate::batch;
 use crate::effect::{self, Effect};
 use crate::entry::Home;
+use crate::keyspace::Keyspace;
 use crate::partition::{Partition, Stamp};
 use crate::table::Place;
 use base::{PartitionId, SharedBytes, TimeMs};
@@ -110,6 +112,52 @@ impl<'a> Part<'a> {
             None if self.has_puts => self.guard.set_homes(&self.effects, home, body_bytes),
             None => {}
         }
+    }
+}
+
+/// Partitions that are locked for a transaction that has not begun yet; see [`Tx::over`](super::Tx::over).
+pub struct LockedPartitions<'a>(pub(super) Parts<'a>);
+
+impl<'a> LockedPartitions<'a> {
+    /// Locks the partitions `ids`, which must be strictly ascending.
+    #[inline]
+    pub fn take(keyspace: &'a Keyspace, ids: &[PartitionId]) -> LockedPartitions<'a> {
+        Self::take_with(ids, |id| Ok(keyspace.lock(id))).expect("a lock is taken sooner or later")
+    }
+
+    /// As [`LockedPartitions::take`], for client commands. Fails if it would have to wait for a slow script, if the command needs the leader
+    /// and this node is not the leader, or if `yields` returns true. That is called before and after each long wait.
+    #[inline(always)]
+    pub fn take_or_yield(
+        keyspace: &'a Keyspace,
+        ids: &[PartitionId],
+        needs: impl Fn() -> Needs,
+        yields: impl Fn() -> bool + Copy,
+    ) -> Result<LockedPartitions<'a>, BeginError> {
+        Self::take_with(ids, |id| {
+            let guard = keyspace.lock_unless_busy(id, yields).ok_or(BeginError::Busy)?;
+            if guard.is_closed && (guard.is_reloading || needs() == Needs::Leader) {
+                Err(BeginError::NotLeader)
+            } else {
+                Ok(guard)
+            }
+        })
+    }
+
+    #[inline(always)]
+    fn take_with(
+        ids: &[PartitionId],
+        lock: impl Fn(PartitionId) -> Result<MutexGuard<'a, Partition>, BeginError>,
+    ) -> Result<LockedPartitions<'a>, BeginError> {
+        debug_assert!(ids.is_sorted_by(|a, b| a < b), "partitions are locked in ascending order");
+        if let [id] = ids {
+            return Ok(LockedPartitions(Parts::One(Part::new(lock(*id)?))));
+        }
+        let mut parts = Vec::with_capacity(ids.len());
+        for id in ids {
+            parts.push(Part::new(lock(*id)?));
+        }
+        Ok(LockedPartitions(Parts::Several(parts)))
     }
 }
 

@@ -83,6 +83,27 @@ impl Tx<'_> {
         self.whole_string(found).map(Some)
     }
 
+    /// Passes the result of [`Tx::string_for_reply`] to `read`. That is faster for a short string, because its entry is found
+    /// only once.
+    #[inline(always)]
+    pub fn with_string<R>(&mut self, key: &[u8], read: impl FnOnce(Option<ReplyString<'_>>) -> R) -> Result<R, Stop> {
+        let Some((found, entry)) = self.find_entry(key) else {
+            self.note_miss(key);
+            return Ok(read(None));
+        };
+        let string = match entry.stored() {
+            Stored::Inline(bytes) => ReplyString::Str(Str::Bytes(bytes)),
+            _ => self.other_string(key, found)?,
+        };
+        Ok(read(Some(string)))
+    }
+
+    #[inline(never)]
+    fn other_string(&mut self, key: &[u8], found: FoundKey) -> Result<ReplyString<'_>, Stop> {
+        self.ensure_string(key, found)?;
+        self.whole_string(found)
+    }
+
     /// As [`Tx::string_for_reply`], with the version that last changed the key.
     #[inline]
     pub fn string_and_version(&mut self, key: &[u8]) -> Result<Option<(ReplyString<'_>, Version)>, Stop> {
@@ -94,11 +115,13 @@ impl Tx<'_> {
     #[inline]
     fn find_string(&mut self, key: &[u8]) -> Result<Option<FoundKey>, Stop> {
         let Some(found) = self.find(key) else { return Ok(None) };
-        if found.kind != Kind::String {
-            return Err(Stop::WrongType);
-        }
-        self.ensure_resident(key, found)?;
+        self.ensure_string(key, found)?;
         Ok(Some(found))
+    }
+
+    #[inline]
+    fn ensure_string(&mut self, key: &[u8], found: FoundKey) -> Result<(), Stop> {
+        if found.kind == Kind::String { self.ensure_resident(key, found) } else { Err(Stop::WrongType) }
     }
 
     #[inline]

@@ -38,6 +38,7 @@ use engine::{Error, Flags, Flow, Limit, refuse};
 use env::Clock;
 use futures_util::FutureExt;
 use keyspace::events::Notice;
+use keyspace::hashed::KeyHash;
 use keyspace::key_set::KeySet;
 use keyspace::locks::{Mode, Ticket};
 use keyspace::prefetch::{Depth, LookAhead};
@@ -442,7 +443,7 @@ impl<'t> Task<'t> {
     fn prefetch(&self, keyspace: &Keyspace, db: DbId) {
         let mut ahead = LookAhead::default();
         for (resolved, args) in self.commands.commands() {
-            resolved.spec.keys.each_name(&args, |key| ahead.note(keyspace, key, Depth::Entry));
+            resolved.spec.keys.each_name(&args, |key| ahead.note(keyspace, KeyHash::of(key), Depth::Entry));
         }
         ahead.fetch(keyspace, db);
     }

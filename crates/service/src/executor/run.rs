@@ -115,7 +115,7 @@ impl Executor {
     }
 
     /// Whether [`Executor::finish`] has anything to do after a command that is done.
-    #[inline]
+    #[inline(always)]
     fn has_more_to_do(&self) -> bool {
         !self.scratch.ready.is_empty()
             || self.scratch.grown_bytes != 0
@@ -435,7 +435,7 @@ impl Executor {
     }
 
     /// Runs a command. Returns `Err` if the connection must wait before the command can finish.
-    #[inline]
+    #[inline(always)]
     pub(super) fn try_run(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
         if self.is_watched() {
             return self.try_run_watched(resolved, args, moment);
@@ -767,7 +767,7 @@ impl Executor {
     }
 
     /// Runs a command until it finishes or must wait. Returns where its reply begins.
-    #[inline]
+    #[inline(always)]
     fn run_once(&mut self, resolved: Resolved, args: Args<'_>, moment: &Moment) -> (usize, Ran) {
         self.client.begin_command(resolved.number());
         self.is_settled = false;

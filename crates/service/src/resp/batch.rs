@@ -60,6 +60,8 @@ pub(super) struct Command {
     pub(super) start: usize,
     pub(super) bytes: usize,
     pub(super) ranges: Ranges,
+    /// The index of its first key among the hashed ones.
+    pub(super) first_key: usize,
     pub(super) resolved: Result<Resolved, engine::Error>,
 }
 
@@ -76,7 +78,7 @@ impl Command {
 impl Default for Command {
     fn default() -> Self {
         let (ranges, resolved) = (Ranges::new(), Err(engine::Error::Syntax));
-        Command { start: 0, bytes: 0, ranges, resolved }
+        Command { start: 0, bytes: 0, ranges, first_key: 0, resolved }
     }
 }
 
@@ -148,13 +150,20 @@ impl Connection {
         reads.start(&node.journal);
     }
 
-    /// Prefetches the memory that the commands of a batch will touch.
-    pub(super) fn prefetch(&self, input: &[u8], batch: &mut Batch) {
+    /// Hashes the keys of a batch, and prefetches the memory that its commands will touch.
+    pub(super) fn prefetch(&mut self, input: &[u8], batch: &mut Batch) {
+        self.executor.scratch.hashed.clear();
         if !self.executor.session.is_authenticated || self.executor.has_called_main() {
             return;
         }
-        let keyspace = &self.executor.server.node.keyspace;
-        for command in &batch.commands[..batch.count] {
+        let (keyspace, hashed) = (&self.executor.server.node.keyspace, &mut self.executor.scratch.hashed);
+        for command in &mut batch.commands[..batch.count] {
+            command.first_key = hashed.count();
+            let mut note = |key, depth| {
+                if let Some(hash) = hashed.add(key) {
+                    batch.ahead.note(keyspace, hash, depth);
+                }
+            };
             let Ok(Resolved { spec, .. }) = command.resolved else { continue };
             let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
             if let Keys::Range { first: 1, last: 1, .. } = spec.keys {
@@ -165,9 +174,9 @@ impl Connection {
                     Group::SortedSet => Depth::Collection(args.nth(2.max(args.count() - 1))),
                     _ => Depth::Entry,
                 };
-                batch.ahead.note(keyspace, args.at(1), depth);
+                note(args.at(1), depth);
             } else {
-                spec.keys.each_name(&args, |key| batch.ahead.note(keyspace, key, Depth::Entry));
+                spec.keys.each_name(&args, |key| note(key, Depth::Entry));
             }
         }
         batch.ahead.fetch(keyspace, self.executor.session.db);

@@ -11,6 +11,7 @@ use super::caller::Caller;
 use super::{Callee, Link};
 use crate::Server;
 use keyspace::Keyspace;
+use keyspace::hashed::KeyHash;
 use keyspace::prefetch::{Depth, LookAhead};
 use net::future::BoxFuture;
 use net::rpc::Responder;
@@ -94,7 +95,7 @@ fn prefetch(keyspace: &Keyspace, calls: &[Arrived], ahead: &mut LookAhead) -> us
     for Arrived { call, .. } in calls.iter().take_while(|next| next.call.db == db) {
         // The first argument of a quick command is nearly always a key, and a wrong guess does no harm.
         for key in call.first_arguments().take(if call.is_quick { PREFETCHED_KEYS_MAX } else { 0 }) {
-            ahead.note(keyspace, key, Depth::Entry);
+            ahead.note(keyspace, KeyHash::of(key), Depth::Entry);
             key_count += 1;
         }
         call_count += 1;
