@@ -11,7 +11,19 @@ import struct
 import pytest
 
 from tests.harness import LARDER, Http, Refused, wait_until
-from tests.harness.amqp import ACK, AUTO_DELETE, CHANNEL_CLOSE, CHANNEL_CLOSE_OK, DELIVER, EXCLUSIVE, Wire, message, method
+from tests.harness.amqp import (
+    ACK,
+    AUTO_DELETE,
+    CHANNEL_CLOSE,
+    CHANNEL_CLOSE_OK,
+    CHANNEL_OPEN,
+    CHANNEL_OPEN_OK,
+    DELIVER,
+    EXCLUSIVE,
+    Wire,
+    message,
+    method,
+)
 from tests.harness.disk import Disk, run
 from tests.harness.health import QUIET_DISK, findings
 from tests.harness.releases import OLD, needs_old_release
@@ -285,6 +297,30 @@ def test_a_temporary_amqp_queue_is_deleted_when_the_disk_has_room_again(start_se
             consumer.close()
             wait_until(lambda: "AMQP: cannot delete" in server.log(), "the deletion has failed")
         wait_until(lambda: client.call("EXISTS", "q") == 0, "the queue is deleted", timeout=RESUME_SECONDS)
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+def test_an_amqp_queue_that_is_declared_again_outlives_its_failed_deletion(start_server):
+    with (
+        on_own_disk(start_server, amqp=True) as server,
+        server.connect() as client,
+        contextlib.closing(Wire(server.amqp_port)) as owner,
+    ):
+        for queue in ("kept", "lost"):
+            owner.declare(queue, EXCLUSIVE | AUTO_DELETE)
+            owner.consume(queue)
+            owner.socket.sendall(message(queue, b"x"))
+            owner.wait(DELIVER)
+        assert client.call("SET", "lasting", 1) == b"OK"
+        with no_space(server):
+            use_up_the_reserve(server, client)
+            owner.call(CHANNEL_CLOSE, bytes(7), CHANNEL_CLOSE_OK)
+            owner.call(CHANNEL_OPEN, b"\0", CHANNEL_OPEN_OK)
+            owner.declare("kept", EXCLUSIVE | AUTO_DELETE)
+        wait_until(lambda: client.call("EXISTS", "lost") == 0, "the other queue is deleted", timeout=RESUME_SECONDS)
+        wait_until(lambda: client.call("QLEN", "kept") == 1, "the message is requeued", timeout=RESUME_SECONDS)
 
 
 @pytest.mark.long

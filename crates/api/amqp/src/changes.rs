@@ -286,14 +286,14 @@ impl Changes<'_> {
         Ok(length)
     }
 
-    /// Deletes a queue whose lifetime has ended. No client would repeat that, so after a failure the queue's maintenance does.
+    /// Deletes a queue whose lifetime has ended. If its row stays, for example on a full disk, its maintenance tries again.
     pub async fn delete_unused_queue(&mut self, name: &Name) -> Result<(), End> {
+        // Before the attempt, so that a consumer that arrives during it revives the queue.
+        if let Some(queue) = self.vhost.topology.lock().queues.get_mut(name) {
+            queue.is_overdue = true;
+        }
         if logged(self.delete_queue(name).await, "delete an unused queue")?.is_none() {
-            let now = Instant::now();
-            if let Some(queue) = self.vhost.topology.lock().queues.get_mut(name) {
-                queue.deletion_failed_at = Some(now);
-            }
-            self.broker.schedule(self.vhost, name, now + RETRY);
+            self.broker.schedule(self.vhost, name, Instant::now() + RETRY);
         }
         Ok(())
     }

@@ -320,6 +320,7 @@ impl AmqpConnection {
         let consumer_count = queue.consumers.len() as u32;
         if let Some(declaration) = declaration {
             compare_queue(vhost, &topology, name, declaration)?;
+            self.declared(&mut topology, vhost, name)?.is_overdue = false;
         }
         Ok(Some(consumer_count))
     }

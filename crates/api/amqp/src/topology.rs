@@ -191,8 +191,8 @@ pub struct Queue {
     pub flow: Option<Arc<FlowWatch>>,
     /// When a client last used it.
     pub used_at: Instant,
-    /// When the server last failed to delete it, for example on a full disk.
-    pub(crate) deletion_failed_at: Option<Instant>,
+    /// Its lifetime has ended, but it could not be deleted yet. A new consumer or declaration revives it.
+    pub(crate) is_overdue: bool,
     /// When its held messages are next offered to the dead-letter exchange.
     pub retry_held_at: Option<Instant>,
     /// It has had a consumer with a priority.
@@ -219,7 +219,7 @@ impl Queue {
             consumers,
             flow: None,
             used_at,
-            deletion_failed_at: None,
+            is_overdue: false,
             retry_held_at: None,
             has_priorities: false,
             was_consumed,
@@ -237,9 +237,7 @@ impl Queue {
             Some(until) => expires_at.map(|at| at.max(until)),
             None => expires_at,
         };
-        // No client can use an exclusive queue whose connection has ended.
-        let overdue_since = self.deletion_failed_at.filter(|at| self.owner.is_some() || self.used_at <= *at);
-        overdue_since.or(until).filter(|_| self.consumers.is_empty())
+        self.is_overdue.then_some(self.used_at).or(until).filter(|_| self.consumers.is_empty())
     }
 
     /// Whether it is an auto-delete queue that remains only because a consumer may return.
@@ -291,6 +289,7 @@ impl Queue {
     /// Adds a consumer.
     pub fn add_consumer(&mut self, consumer: Consumer) {
         self.used_at = Instant::now();
+        self.is_overdue = false;
         if consumer.priority != 0 && !self.has_priorities {
             self.has_priorities = true;
             // Until now, `set_credit` has recorded nothing.
