@@ -1,7 +1,7 @@
 //! Remembers where the buckets of a table were last seen, so that a prefetch can compute their addresses without the table's lock.
 //!
-//! A hint can be stale: the table may have grown, or been flushed, swapped or replaced. That wastes one prefetch, and the next
-//! holder of the lock corrects it. So no change of a table has to update its hints.
+//! A hint can be stale: the table may have grown, or been flushed, swapped or replaced. That wastes one prefetch, whose next
+//! step corrects it under the lock. So no change of a table has to update its hints.
 //!
 //! Invariant: an address from a hint is only prefetched, never dereferenced.
 
