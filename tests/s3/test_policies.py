@@ -113,6 +113,19 @@ def test_a_public_prefix_is_readable_without_a_signature(server, s3, box):
     assert not s3.get_bucket_policy_status(Bucket=box)["PolicyStatus"]["IsPublic"]
 
 
+def test_a_policy_for_narrow_networks_is_not_public(s3, box):
+    for operator, networks, is_public in (
+        ("IpAddress", ["10.0.0.0/8", "2001:db8::/32"], False),
+        ("IpAddress", ["10.0.0.1", "0.0.0.0/7"], True),
+        ("IpAddress", ["2000::/31"], True),
+        ("IpAddressIfExists", ["10.0.0.1"], True),
+        ("NotIpAddress", ["10.0.0.1"], True),
+    ):
+        allow = statement("Allow", "*", "GetObject", f"{box}/*", Condition={operator: {"aws:SourceIp": networks}})
+        s3.put_bucket_policy(Bucket=box, Policy=policy(allow))
+        assert s3.get_bucket_policy_status(Bucket=box)["PolicyStatus"]["IsPublic"] == is_public, (operator, networks)
+
+
 def test_a_drop_box_takes_uploads_but_shows_and_publishes_nothing(server, box):
     configure(server, box, "POLICY", policy(statement("Allow", "*", "PutObject", f"{box}/in/*")))
     assert send(server, "PUT", f"/{box}/in/a", bytes(100_000)).status == 200

@@ -50,6 +50,11 @@ impl Network {
         Some(Network { address, host_bits: bits.checked_sub(length.map_or(Ok(bits), str::parse).ok()?)? })
     }
 
+    /// Whether it is at most a /8 of IPv4, or a /32 of IPv6. S3 counts wider ranges as public.
+    fn is_narrow(&self) -> bool {
+        self.host_bits <= if self.address.is_ipv4() { 24 } else { 96 }
+    }
+
     fn contains(&self, address: IpAddr) -> bool {
         // A socket for both families shows an IPv4 client as `::ffff:a.b.c.d`.
         let difference = match (self.address, address.to_canonical()) {
@@ -112,6 +117,12 @@ impl Condition {
     /// Whether it tests the connection, and not a listing.
     pub(super) fn is_about_peer(&self) -> bool {
         matches!(self.test, Test::SourceIp(_) | Test::SecureTransport(_))
+    }
+
+    /// Whether it holds only for clients in some narrow networks.
+    pub(super) fn excludes_the_public(&self) -> bool {
+        !self.holds_if_absent
+            && matches!(&self.test, Test::SourceIp(networks) if networks.iter().all(Network::is_narrow))
     }
 
     pub(super) fn holds(&self, access: &Access<'_>, user: Option<&[u8]>, peer: Peer) -> bool {

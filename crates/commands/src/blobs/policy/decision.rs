@@ -82,6 +82,6 @@ impl Policy {
 
     /// Whether a statement allows something to everyone.
     pub fn is_public(&self) -> bool {
-        self.statements.iter().any(|statement| statement.allows && statement.names_everyone)
+        self.statements.iter().any(Statement::is_public)
     }
 }

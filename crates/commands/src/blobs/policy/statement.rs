@@ -182,6 +182,11 @@ impl Statement {
         is_listed != self.excludes_users
     }
 
+    /// Whether it allows something to every user, from any network.
+    pub(super) fn is_public(&self) -> bool {
+        self.allows && self.names_everyone && !self.conditions.iter().any(Condition::excludes_the_public)
+    }
+
     /// Whether the resources and the conditions match.
     pub(super) fn covers(&self, access: &Access<'_>, user: Option<&[u8]>, peer: Peer) -> bool {
         let mut names = [Some(&access.resource), access.alias.as_ref()].into_iter().flatten();
