@@ -162,17 +162,20 @@ impl Run {
             addresses.add_bucket(table, self.hash, ChainLevel::First);
             return Step::Done;
         }
-        let Some((bucket, candidate)) = table.probe(self.hash, self.level) else { return Step::Done };
+        let Some((bucket, mut candidates)) = table.probe(self.hash, self.level) else { return Step::Done };
         if self.guess != bucket && (self.step, self.level) == (Step::Entry, ChainLevel::First) {
             hints[self.partition.index()].learn(table, self.hash);
         }
-        let Some(slot) = candidate else {
+        let Some(slot) = candidates.next() else {
             let was_first = std::mem::replace(&mut self.level, ChainLevel::Second) == ChainLevel::First;
             let has_second = was_first && addresses.add_bucket(table, self.hash, ChainLevel::Second);
             return if has_second { Step::Entry } else { Step::Done };
         };
         if self.step == Step::Entry {
             addresses.blocks.push(Slot(slot).address().addr());
+            for other in candidates {
+                addresses.blocks.push(Slot(other).address().addr());
+            }
             // Its address is translated already, because it is beside the table.
             prefetch(index.recent_address());
             return if self.has_collection { Step::Value } else { Step::Done };

@@ -370,16 +370,26 @@ impl Table {
     /// The first slot in one bucket of `hash`'s chain whose tag matches, so that the caller can prefetch what it points to.
     #[inline(always)]
     pub fn candidate(&self, hash: u64, level: ChainLevel) -> Option<u64> {
-        self.probe(hash, level)?.1
+        self.probe(hash, level)?.1.next()
     }
 
-    /// The address of that bucket if it exists, and its [`Table::candidate`].
+    /// The address of that bucket if it exists, and all its slots whose tags match.
     #[inline(always)]
-    pub(crate) fn probe(&self, hash: u64, level: ChainLevel) -> Option<(usize, Option<u64>)> {
-        let bucket = self.bucket_of(hash, level)?;
-        // The lowest match is never a false one, and the slot of a child has no tag.
-        let index = matches(bucket.tags, tag_of(hash)).trailing_zeros() / 8;
-        Some((std::ptr::from_ref(bucket).addr(), bucket.slots.get(index as usize).copied()))
+    pub(crate) fn probe(&self, hash: u64, level: ChainLevel) -> Option<(usize, impl Iterator<Item = u64>)> {
+        let (bucket, tag) = (self.bucket_of(hash, level)?, tag_of(hash));
+        let mut found = matches(bucket.tags, tag);
+        let candidates = std::iter::from_fn(move || {
+            while found != 0 {
+                let index = (found.trailing_zeros() / 8) as usize;
+                found &= found - 1;
+                // The slot of a child has no tag.
+                if bucket.tags[index] == tag {
+                    return Some(bucket.slots[index]);
+                }
+            }
+            None
+        });
+        Some((std::ptr::from_ref(bucket).addr(), candidates))
     }
 
     #[inline(always)]
