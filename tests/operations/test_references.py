@@ -146,6 +146,12 @@ def test_no_error_with_an_unknown_outcome_is_listed_as_harmless():
         assert [text.partition("\n")[0] for text in sections if f"`{code}`" in text] == ["The write may have happened"]
 
 
+def test_the_page_of_guarantees_names_tests_that_exist():
+    named = re.findall(r"\[`(\w+)`\]\(\.\./([^)]+\.(?:py|rs))\)", (ROOT / "docs/guarantees.md").read_text())
+    assert len(named) > 50
+    assert [name for name, path in named if not re.search(rf"(def|fn) {name}\(", (ROOT / path).read_text())] == []
+
+
 def test_the_instructions_install_this_version():
     version = re.findall(r"\d+\.\d+\.\d+", run_larder("version").stdout)[0]
     for name in ("docs/installation.md", "docs/upgrading.md", "packaging/kubernetes.yaml"):
