@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 
 import pytest
 import redis
@@ -29,6 +30,11 @@ INTERPRETER = """
         replies[index] = reply == nil and 'null' or reply
     end
     return replies"""
+# Each command needs the last reply, and so takes a run. All runs of one attempt draw the same random number, which names it.
+CHAIN = """
+    local at, attempt = '0', 'attempt:' .. math.random(1e9)
+    for _ = 1, ARGV[1] do at = redis.call('HMGET', KEYS[1], at, attempt)[1] end
+    return {at, attempt}"""
 NAMES = {kind: [f"{kind}:{name}" for name in ("large", "big", "small", "absent")] for kind in "lszhxt"}
 
 
@@ -129,15 +135,25 @@ def calls_of(cluster, name):
 
 
 def test_a_chain_of_commands_is_counted_once_and_may_be_long(sharded):
+    """On a busy machine, an attempt can outlast its locks. The script then starts again, so each attempt is checked alone."""
     large, other, *_ = fresh_keys(sharded, "chain")
-    script = "local at = '0' for _ = 1, ARGV[1] do at = redis.call('HGET', KEYS[1], at) end return at"
+    first_shard = min(shards_of(sharded.nodes[0], SPREAD), key=lambda shard: shard["shard"])
+    computing_node, attempts = node_of(sharded, first_shard["leader"]), {}
     with sharded.nodes[2].connect() as client:
         client.call("HSET", large, *(word for number in range(9000) for word in (number, number + 1)))
-        before = calls_of(sharded, "hget")
-        assert client.call("EVAL", script, 2, large, other, 100) == b"100"
-        assert calls_of(sharded, "hget") == before + 100
+        before = calls_of(sharded, "hmget")
+        with computing_node.connect() as monitor:
+            assert monitor.call("MONITOR") == b"OK"
+            end, last_attempt = client.call("EVAL", CHAIN, 2, large, other, 100)
+            computing_node.call("ECHO", "end of the chain")
+            while b"end of the chain" not in (line := monitor.read()):
+                if shown := re.search(rb'"HMGET" "\S+" "(\d+)" "(\S+)"', line):
+                    attempts.setdefault(shown[2], []).append(int(shown[1]))
+        assert (end, attempts[last_attempt]) == (b"100", list(range(100)))
+        assert all(fields == list(range(len(fields))) for fields in attempts.values()), attempts
+        assert calls_of(sharded, "hmget") == before + sum(map(len, attempts.values()))
         with configured(sharded, {"cross-slot-copy-bytes": "64mb"}):
-            assert client.call("EVAL", script, 2, large, other, 9000) == b"9000", "the key is copied after all"
+            assert client.call("EVAL", CHAIN, 2, large, other, 9000)[0] == b"9000", "the key is copied after all"
 
 
 def test_commands_that_need_their_key_are_sent_together(sharded):
