@@ -1,12 +1,15 @@
 """The editors for a bucket's policy and lifecycle rules. The result of each button is checked over RESP."""
 
+import contextlib
 import json
 from typing import Any
 
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Browser, expect
 
+from tests.harness import Cluster
 from tests.harness.console import Console, answer, press
+from tests.harness.shards import spread
 
 pytestmark = pytest.mark.long
 
@@ -83,6 +86,51 @@ def test_lifecycle_rules_are_edited_without_changing_the_others(shared: Console)
         answer(page, "Delete")
         expect(page.get_by_text("This bucket has no lifecycle rules")).to_be_visible()
         assert stored(shared, "logs", "LIFECYCLE") is None
+
+
+def test_a_rule_says_what_it_does_to_versions(shared: Console) -> None:
+    actions = {
+        "Destroy earlier versions after 30 days.": {"NoncurrentVersionExpiration": {"NoncurrentDays": 30}},
+        "Destroy earlier versions, except the newest 3.": {"NoncurrentVersionExpiration": {"NewerNoncurrentVersions": 3}},
+        "Destroy earlier versions after 1 day, except the newest 2. Remove delete markers that hide no version.": {
+            "NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 2},
+            "Expiration": {"ExpiredObjectDeleteMarker": True},
+        },
+        "No effect.": {"Expiration": {"ExpiredObjectDeleteMarker": False}},
+    }
+    shared.server.call("BLOB", "CREATE", "kept")
+    store(shared, "kept", "LIFECYCLE", {"Rules": [{"Status": "Enabled", "Filter": {}} | one for one in actions.values()]})
+    with shared.page("blobs//settings/kept") as page:
+        expect(page.get_by_role("table", name="Rules").locator("td:nth-child(3)")).to_have_text(list(actions))
+        # The form would drop these actions.
+        press(page.get_by_role("row", name="Rule 1"), "Edit")
+        expect(page.get_by_label("JSON")).to_be_visible()
+        answer(page, "Cancel")
+        press(page, "Add rule")
+        answer(page, "Save", {"Delete files after (days)": "7"})
+        expect(page.get_by_role("dialog", name="Delete every file")).to_contain_text("Without versioning")
+
+
+def test_a_follower_of_a_sharded_cluster_edits_both_documents(cluster: Cluster, browser: Browser) -> None:
+    spread(cluster, 0, 2)
+    leader = cluster.leader()
+    leader.call("BLOB", "CREATE", "site")
+    with contextlib.closing(Console(cluster.follower(), browser)) as console, console.page("blobs//settings/site") as page:
+        press(page, "Add policy")
+        page.get_by_label("Start from").select_option("Anyone can read the folder public/")
+        answer(page, "Save")
+        expect(page.get_by_role("table", name="Statements")).to_contain_text("site/public/*")
+        assert b"site/public/*" in leader.call("BLOB", "GETCONFIG", "site", "POLICY")
+
+        press(page, "Add rule")
+        leader.call("BLOB", "SETCONFIG", "site", "LIFECYCLE", json.dumps({"Rules": [TAGGED]}))
+        rule = {"Prefix": "tmp/", "Delete files after (days)": "7"}
+        expect(answer(page, "Save", rule).get_by_role("alert")).to_contain_text("Nothing was changed")
+        answer(page, "Cancel")
+        press(page, "Add rule")
+        answer(page, "Save", rule)
+        expect(page.get_by_role("row", name="prefix tmp/")).to_contain_text("Delete after 7 days.")
+        assert len(json.loads(leader.call("BLOB", "GETCONFIG", "site", "LIFECYCLE"))["Rules"]) == 2
 
 
 def test_a_restricted_user_changes_only_what_it_may(shared: Console) -> None:

@@ -3,7 +3,7 @@
 import { documentSection, editJson, itemsOf } from "./bucket_document.js";
 import { confirmAction, h } from "./dom.js";
 import { actionButton, submitForm } from "./form.js";
-import { show, size, some } from "./format.js";
+import { count, show, size, some } from "./format.js";
 import { stackedTable } from "./paging.js";
 import { ServerError } from "./server.js";
 
@@ -16,7 +16,8 @@ import { ServerError } from "./server.js";
  * @property {string} Status
  * @property {string} [Prefix]
  * @property {Filter} [Filter]
- * @property {{Days?: number, Date?: string}} [Expiration]
+ * @property {{Days?: number, Date?: string, ExpiredObjectDeleteMarker?: boolean}} [Expiration]
+ * @property {{NoncurrentDays?: number, NewerNoncurrentVersions?: number}} [NoncurrentVersionExpiration]
  * @property {{DaysAfterInitiation: number}} [AbortIncompleteMultipartUpload]
  */
 
@@ -42,10 +43,14 @@ function conditionsOf(filter) {
 }
 
 /** @param {Rule} rule */
-function actionsOf({ Expiration: expiration, AbortIncompleteMultipartUpload: abort }) {
+function actionsOf({ Expiration: expiration, NoncurrentVersionExpiration: earlier, AbortIncompleteMultipartUpload: abort }) {
+  const age = earlier?.NoncurrentDays ? ` after ${some(earlier.NoncurrentDays, "day")}` : "";
+  const kept = earlier?.NewerNoncurrentVersions ? `, except the newest ${count(earlier.NewerNoncurrentVersions)}` : "";
   return [
     expiration?.Days && `Delete after ${some(expiration.Days, "day")}.`,
     expiration?.Date && `Delete from ${expiration.Date.slice(0, 10)} on.`,
+    (age || kept) && `Destroy earlier versions${age}${kept}.`,
+    expiration?.ExpiredObjectDeleteMarker && "Remove delete markers that hide no version.",
     abort && `Abort uploads after ${some(abort.DaysAfterInitiation, "day")}.`,
   ].filter(Boolean).join(" ") || "No effect.";
 }
@@ -66,7 +71,7 @@ function editRule(rule, save) {
   return submitForm({ title: rule ? "Edit the rule" : "New rule", action: "Save", fields }, async ({ id, prefix, days, abortDays, status }) => {
     if (!days && !abortDays) throw new ServerError("Enter the days for files, for uploads, or for both.");
     const deletesAll = days && !prefix && status === "Enabled";
-    if (deletesAll && !await confirmAction(`Delete every file that is older than ${some(Number(days), "day")}?`, "Apply to all files", "The rule has no prefix. Deleted files cannot be restored from the console.")) return false;
+    if (deletesAll && !await confirmAction(`Delete every file that is older than ${some(Number(days), "day")}?`, "Apply to all files", "The rule has no prefix. Without versioning, this cannot be undone.")) return false;
     await save({
       ID: id || undefined,
       Status: status,
