@@ -72,3 +72,17 @@ def test_spilled_values_are_shown_as_on_disk(console: Console) -> None:
         expect(page.get_by_role("row", name="k7 string")).to_contain_text("string")
         expect(page.locator(".keys-found")).not_to_contain_text("on disk")
     assert "debug" not in str(server.call("ACL", "LOG"))
+
+
+def test_keys_that_have_left_memory_are_counted(console: Console) -> None:
+    server = console.server
+    for start in range(0, 50_000, 1000):
+        console.redis.mset({f"key:{number}": number for number in range(start, start + 1000)})
+    with console.page() as page:
+        storage = page.get_by_role("region", name="Memory and disk")
+        expect(storage).to_contain_text("All keys")
+        server.call("CONFIG", "SET", "maxmemory", "1mb")
+        server.call("SAVE")
+        wait_until(lambda: int(server.info("memory")["larder_cold_keys"]), "keys have left memory")
+        expect(storage.locator("dl > div", has_text="Only on disk")).to_contain_text(re.compile(r"[\d,]+ idle keys"))
+        expect(storage).not_to_contain_text("All keys")

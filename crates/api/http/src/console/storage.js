@@ -1,7 +1,7 @@
 // Shows which data is in memory and which is only on disk: for the node on the overview, and for single keys.
 
 import { h, setText } from "./dom.js";
-import { size } from "./format.js";
+import { size, some } from "./format.js";
 import { all, may } from "./server.js";
 
 /** @import { Bytes } from "./names.js" */
@@ -25,11 +25,12 @@ export function storageSection() {
     const difference = Number(fields.larder_used_memory_with_spilled) - memory;
     const spilled = difference < SPILLED_BYTES_MIN ? 0 : difference;
     const threshold = Number(fields.larder_spill_threshold);
+    const coldCount = Number(fields.larder_cold_keys);
     inMemory.style.flexGrow = String(memory);
     onDisk.style.flexGrow = String(spilled);
     const texts = [
-      [size(memory), `All keys, and the values that fit.${threshold > 0 ? ` Values spill above ${size(threshold)}.` : ""}`],
-      [size(spilled), "Spilled values, uncompressed. They are read when a command needs them."],
+      [size(memory), `${coldCount > 0 ? "The keys and values" : "All keys, and the values"} that fit.${threshold > 0 ? ` Values spill above ${size(threshold)}.` : ""}`],
+      [size(spilled), `Spilled values${coldCount > 0 ? ` and ${some(coldCount, "idle key")}` : ""}, uncompressed. They are read when a command needs them.`],
       [size(Number(fields.aof_current_size)), "Has every value, including those in memory. Blob files are not counted."],
       [fields.disk_free_bytes ? size(Number(fields.disk_free_bytes)) : "unknown", "On the volume of the data directory."],
     ];
