@@ -1,12 +1,14 @@
 """Quotas in the console."""
 
+import contextlib
 import re
 
 import pytest
-from playwright.sync_api import Locator, Page, expect
+from playwright.sync_api import Browser, Locator, Page, expect
 
-from tests.harness import wait_until
+from tests.harness import Cluster, wait_until
 from tests.harness.console import Console, answer, press
+from tests.harness.shards import detach, node_of, shards_of, stabilize
 
 pytestmark = pytest.mark.long
 
@@ -79,3 +81,33 @@ def test_quotas_are_created_changed_and_deleted(console: Console) -> None:
         console.server.call("ACL", "SETUSER", "viewer", "-quota|list")
         page.reload()
         expect(page.get_by_text("You have no permission to see the quotas.")).to_be_visible()
+
+
+def test_a_follower_edits_quotas_and_marks_those_that_refuse_on_other_nodes(cluster: Cluster, browser: Browser) -> None:
+    detach(cluster, 3)
+    leader = stabilize(cluster).leader()
+    shard_leader = node_of(cluster, shards_of(leader, 3)[0]["leader"])
+    follower = next(node for node in cluster.nodes if node not in (leader, shard_leader))
+    for bucket, used in {"tight": 950, "roomy": 250}.items():
+        leader.call("BLOB", "CREATE", bucket)
+        leader.call("BLOB", "PUT", bucket, "a", "x" * used)
+    with contextlib.closing(Console(follower, browser)) as console, console.page("quotas") as page:
+        quotas = [("bucket-bytes", "tight"), ("bucket-bytes", "roomy"), ("database-bytes", "3"), ("database-bytes", "4")]
+        for kind, name in quotas:
+            press(page, "New quota")
+            page.get_by_label("Kind").select_option(kind)
+            answer(page, "Save", {"Name": name, "Limit": "1000"})
+            expect(quota_row(page, f"{kind} {name}")).to_be_visible()
+        states = page.get_by_role("table", name="Quotas").locator(".state")
+        expect(states).to_have_text(["Nearly full", "OK", "OK", "OK"])
+
+        assert "quota" in str(follower.call("BLOB", "PUT", "tight", "b", "x" * 100))
+        expect(states).to_have_text(["Full", "OK", "OK", "OK"])
+        with follower.connect() as resp:
+            assert "quota" in str(resp.pipeline([("SELECT", 3), ("SETRANGE", "large", 4 << 20, "x")]))
+        expect(states).to_have_text(["Full", "OK", "Refusing", "OK"])
+        assert [quota[9] for quota in follower.call("QUOTA", "LIST")] == [0] * 4, "other nodes have refused"
+
+        press(quota_row(page, "database-bytes 3"), "Delete")
+        answer(page, "Delete")
+        wait_until(lambda: len(leader.call("QUOTA", "LIST")) == 3, "the leader has deleted the quota")

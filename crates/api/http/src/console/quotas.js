@@ -1,13 +1,14 @@
 // The Quotas page, and the fullest quotas on the overview.
 
 import { confirmAction, empty, every, fill, h, list, notice, setText } from "./dom.js";
+import { currentHealth } from "./findings.js";
 import { actionButton, messageOf } from "./form.js";
 import { count, pathOf, show, size } from "./format.js";
 import { liveList, stackedTable } from "./paging.js";
 import { editQuota } from "./quota_form.js";
 import { may, run } from "./server.js";
 
-/** @import { Quota } from "./quota_form.js" */
+/** @typedef {import("./quota_form.js").Quota & {refusesElsewhere: boolean}} Quota */
 
 const OVERVIEW_ROWS_MAX = 10;
 const HEADINGS = ["Quota", "State", "Usage", "Used#", "Limit#", "Refused#"];
@@ -23,12 +24,12 @@ const shareOf = ({ used, limit }) => (used >= limit ? 1 : used / limit);
 /**
  * The state of a quota, as a class and a text.
  * @param {Quota} quota
- * @param {boolean} isRefusing Whether the number of refusals has grown recently.
+ * @param {boolean} isRefusing Whether it has recently refused a request on any node.
  */
 function stateOf(quota, isRefusing) {
   const share = shareOf(quota);
   if (quota.evict && !isRefusing) return ["good", share >= SHARE.full ? "Full: evicting keys" : "Evicts when full"];
-  if (share === 1 || (share >= SHARE.full && quota.refused > 0)) return ["bad", "Full"];
+  if (share === 1 || (share >= SHARE.full && (quota.refused > 0 || isRefusing))) return ["bad", "Full"];
   if (isRefusing) return ["bad", "Refusing"];
   return share >= SHARE.nearlyFull ? ["watch", "Nearly full"] : ["good", "OK"];
 }
@@ -36,11 +37,21 @@ function stateOf(quota, isRefusing) {
 /** @param {Quota} quota */
 const keyOf = ({ kind, name }) => `${kind} ${pathOf(name)}`;
 
+/**
+ * Whether another node reports a refusal by this quota. Leaders refuse the writes, and QUOTA LIST counts only this node's refusals.
+ * The report names a database, but no bucket or virtual host. Of those, it is taken to mean the ones at their limit.
+ * @param {Quota} quota
+ * @param {import("./findings.js").Health} health
+ */
+const refusesElsewhere = (quota, health) => health.findings.some(({ code, member, detail }) => code === "quota-full" && member !== health.member
+  && (detail === `${quota.kind} of database ${show(quota.name)}` || (detail === quota.kind && shareOf(quota) >= SHARE.full)));
+
 /** All quotas, the fullest first. */
 async function readQuotas() {
   /** @type {Quota[]} */
   const found = await run("QUOTA", "LIST");
-  return found.sort((one, other) => shareOf(other) - shareOf(one));
+  const health = await currentHealth();
+  return found.map((quota) => ({ ...quota, refusesElsewhere: refusesElsewhere(quota, health) })).sort((one, other) => shareOf(other) - shareOf(one));
 }
 
 /**
@@ -60,7 +71,7 @@ function quotaRow(first, tools) {
   /** @param {Quota} quota */
   const update = (quota) => {
     latest = quota;
-    if (quota.refused > refusals.count) refusals = { count: quota.refused, time: Date.now() };
+    if (quota.refused > refusals.count || quota.refusesElsewhere) refusals = { count: quota.refused, time: Date.now() };
     const [kind, text] = stateOf(quota, Date.now() - refusals.time < REFUSING_MS);
     setText(state, text);
     state.className = `state ${kind}`;
