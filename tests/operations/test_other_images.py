@@ -53,11 +53,14 @@ def test_definitions_are_imported_before_clients_connect(start_server: StartServ
     assert {key: broker.call("QLEN", key) for key in keys} == keys
 
 
-@pytest.mark.parametrize("text", [None, "{", json.dumps({"queues": "all"})])
-def test_unusable_definitions_stop_the_start(start_server: StartServer, tmp_path, text: str | None):
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [(None, "No such file"), ("{", "not valid JSON.*line 1.*export_definitions"), (json.dumps({"queues": "all"}), "queues")],
+)
+def test_unusable_definitions_stop_the_start(start_server: StartServer, tmp_path, text: str | None, reason: str):
     if text:
         (tmp_path / "definitions.json").write_text(text)
-    with pytest.raises(ServerDied, match=r"(?s)exit status 2.*`amqp-definitions`: cannot use"):
+    with pytest.raises(ServerDied, match=rf"(?s)exit status 2.*`amqp-definitions`: cannot use.*json: .*{reason}"):
         start_server("--amqp-definitions", tmp_path / "definitions.json")
 
 

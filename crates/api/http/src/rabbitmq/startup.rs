@@ -52,7 +52,10 @@ fn read(path: &str) -> io::Result<Vec<u8>> {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
     let text = text_file::decode(&text).map_err(io::Error::other)?.into_bytes();
-    file::validate(&serde_json::from_slice(&text)?).map_err(io::Error::other)?;
+    let definitions = serde_json::from_slice(&text).map_err(|error| {
+        io::Error::other(format!("it is not valid JSON ({error}); use a file of `rabbitmqctl export_definitions`"))
+    })?;
+    file::validate(&definitions).map_err(io::Error::other)?;
     Ok(text)
 }
 
