@@ -3,14 +3,14 @@
 //! ```text
 //! many threads ── append ──► tail buffer ── write_through ──► page cache ── flusher ──► device
 //!                    │            │ tail                          │ written        │ durable
-//!                    └ checksums outside the lock, one copy under it
+//!                    └ checksums, a compare-and-swap for the position, one copy
 //! ```
 //!
 //! # Invariants
 //! - `durable <= written <= tail`, and each only grows until the files are replaced (`reopen.rs`).
 //! - Records are in the order in which `append` returned their positions, without holes between them.
 //! - A record is in the page cache before its reply is sent: callers use `write_through` or `poll_durable`.
-//! - Locks are taken in the order `prepare`, `syncing`, `writer`, `tail`. An ordinary append takes `tail` alone.
+//! - Locks are taken in the order `prepare`, `syncing`, `writer`, `tail`. An ordinary batch takes none (`tail_lock.rs`).
 //! - No byte is written beyond allocated space.
 //!
 //! # Limits, and why
@@ -40,6 +40,7 @@ use crate::sync_times::SyncClock;
 use crate::tail::{
     Place, RECORD_BUFFERED_BYTES_MAX, Reserve, Tail, Writer, capacity_for, internal_head, room_after, write_error,
 };
+use crate::tail_lock::{TailGuard, TailLock};
 use crate::waiters::Waiters;
 
 /// When appended bytes are synced.
@@ -102,14 +103,8 @@ impl Appended {
 }
 
 /// The journal of one node.
-#[repr(C, align(64))] // The fields that every append changes come first, so that only one cache line moves between cores.
 pub struct Journal {
-    pub(crate) tail_at: AtomicU64,
-    /// End of the last record with content. Only records before this position trigger a sync.
-    pub(crate) content_end: AtomicU64,
-    /// End of the last record with effects.
-    pub(crate) effects_end: AtomicU64,
-    pub(crate) tail: Mutex<Tail>,
+    pub(crate) tail: TailLock,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     fatal: Box<dyn Fn(&Error) + Send + Sync>,
@@ -184,7 +179,7 @@ impl Journal {
         let journal = Journal {
             segment_table: SegmentTable::new(&opened.sealed, &opened.active),
             writer: DiskLock::new(Writer::new(opened.active, at)),
-            tail: Mutex::new(tail),
+            tail: TailLock::new(tail, content_end),
             disk,
             schedule: Mutex::new(Schedule::new(options.clock.monotonic_ns())),
             clock: options.clock,
@@ -201,15 +196,12 @@ impl Journal {
             has_follower_room: AtomicBool::new(false),
             promised_bytes: AtomicU64::new(0),
             detects_deletion: AtomicBool::new(false),
-            tail_at: AtomicU64::new(at.to_raw()),
             written_at: AtomicU64::new(at.to_raw()),
             durable_at: AtomicU64::new(at.to_raw()),
             logged_at: AtomicU64::new(Position::ZERO.to_raw()),
             shared_token: AtomicU64::new(0),
             grows_after: OnceLock::new(),
             was_read: AtomicBool::new(false),
-            content_end: AtomicU64::new(content_end.to_raw()),
-            effects_end: AtomicU64::new(at.to_raw()),
             term: AtomicU64::new(0),
             prepare: DiskLock::new(()),
             syncing: Mutex::new(()),
@@ -230,8 +222,8 @@ impl Journal {
     /// # Order
     /// Records are in the order of the calls. Callers keep their partition locked during the call.
     /// # Cost
-    /// Two checksums, then one copy under a lock. No system call and no allocation, unless the buffer
-    /// ([`crate::TAIL_BYTES_MAX`]) or the segment is full, or the record is large or compressed.
+    /// Two checksums and one copy. No system call and no allocation, unless the buffer ([`crate::TAIL_BYTES_MAX`]) or the
+    /// segment is full, or the record is large or compressed. A batch that may use the reserve then takes no lock, either.
     /// # Errors
     /// Nothing was appended. `Full` lasts until there is space; records with [`Reserve::Use`] get it only when the
     /// reserve is exhausted. A record with [`Reserve::Applied`] never gets `Full`: it stays in memory, and
@@ -274,19 +266,38 @@ impl Journal {
         if RECORD_BUFFERED_BYTES_MAX < bytes {
             return self.append_direct(prepared, head.kind, [body, &[]], reserve);
         }
+        self.check_running()?;
+        if head.kind.has_effects()
+            && reserve != Reserve::Keep
+            && let Some(start) = self.tail.insert(&prepared, body)
+        {
+            return Ok(Appended { start, end: start.after(bytes) });
+        }
+        self.append_locked(&prepared, head.kind, body, reserve)
+    }
+
+    #[inline(never)]
+    fn append_locked(
+        &self,
+        prepared: &PreparedHead,
+        kind: RecordKind,
+        body: &[u8],
+        reserve: Reserve,
+    ) -> Result<Appended, Error> {
+        let bytes = record_bytes(body.len() as u32);
         loop {
             self.check_running()?;
             let mut tail = self.tail.lock();
-            let place = tail.place(bytes, head.kind, reserve);
+            let place = tail.place(bytes, kind, reserve);
             if place == Place::Here {
-                let start = tail.push(prepared, head.kind, body);
-                self.note_appended(head.kind, start.after(bytes));
+                let start = tail.push(*prepared, kind, body);
+                tail.publish_record(kind);
                 return Ok(Appended { start, end: start.after(bytes) });
             }
             drop(tail);
-            match self.make_room(place, bytes, head.kind, reserve) {
+            match self.make_room(place, bytes, kind, reserve) {
                 Err(Error::Full(fault)) if reserve == Reserve::Applied => {
-                    if let Some(appended) = self.append_beyond(prepared, head.kind, body, fault) {
+                    if let Some(appended) = self.append_beyond(*prepared, kind, body, fault) {
                         return Ok(appended);
                     }
                 }
@@ -347,9 +358,8 @@ impl Journal {
             self.refused.wait();
             return None;
         };
-        let end = start.after(record_bytes(body.len() as u32));
-        self.note_appended(kind, end);
-        Some(Appended { start, end })
+        tail.publish_record(kind);
+        Some(Appended { start, end: tail.at() })
     }
 
     /// Returns when every byte before `end` is in the page cache, and so survives a process crash.
@@ -363,18 +373,31 @@ impl Journal {
             return Ok(());
         }
         self.check_running()?;
-        let mut writer = self.writer.lock();
+        self.write_through_locked(&mut self.writer.lock(), end)
+    }
+
+    /// As [`Journal::write_through`], but returns false instead of waiting for another thread's write.
+    pub fn try_write_through(&self, end: Position) -> Result<bool, Error> {
+        if end <= self.written() {
+            return Ok(true);
+        }
+        self.check_running()?;
+        let Some(mut writer) = self.writer.try_lock() else { return Ok(false) };
+        self.write_through_locked(&mut writer, end).map(|()| true)
+    }
+
+    fn write_through_locked(&self, writer: &mut Writer, end: Position) -> Result<(), Error> {
         if end <= self.written() {
             return Ok(());
         }
-        self.write_buffered(&mut writer)?;
+        self.write_buffered(writer)?;
         // Only a position of another generation can be beyond everything appended.
         if end <= self.written() { Ok(()) } else { Err(Error::PositionUnknown { at: end }) }
     }
 
     /// Where the next record goes.
     pub fn tail(&self) -> Position {
-        Position::from_raw(self.tail_at.load(Ordering::Acquire))
+        self.tail.at()
     }
 
     /// Everything before this is in the page cache.
@@ -389,13 +412,13 @@ impl Journal {
 
     /// End of the last record with content. A mark may follow it, but a mark triggers no sync.
     pub fn content_end(&self) -> Position {
-        Position::from_raw(self.content_end.load(Ordering::Acquire))
+        self.tail.content_end()
     }
 
     /// End of the last record with effects; initially, the end of the recovered journal. Replication must reach this
     /// position.
     pub fn effects_end(&self) -> Position {
-        Position::from_raw(self.effects_end.load(Ordering::Acquire))
+        self.tail.effects_end()
     }
 
     /// The Raft term that is written into the heads of this node's new batches; 0 without replication.
@@ -440,7 +463,7 @@ impl Journal {
             self.switch_to_next(&prepare)?;
         }
         // Checkpoints start there.
-        self.content_end.fetch_max(self.tail.lock().segment.first().to_raw(), Ordering::AcqRel);
+        self.tail.lock().publish_segment();
         Ok(())
     }
 
@@ -553,15 +576,6 @@ impl Journal {
         if self.is_stopped() { Err(Error::Stopped) } else { Ok(()) }
     }
 
-    #[inline]
-    fn note_appended(&self, kind: RecordKind, end: Position) {
-        self.tail_at.store(end.to_raw(), Ordering::Release);
-        self.content_end.store(end.to_raw(), Ordering::Release);
-        if kind.has_effects() {
-            self.effects_end.store(end.to_raw(), Ordering::Release);
-        }
-    }
-
     /// Appends a mark, so that recovery knows what was synced. Returns false if the last record is already a mark, or
     /// if there is no room.
     pub(crate) fn append_mark(&self) -> bool {
@@ -572,8 +586,7 @@ impl Journal {
         if tail.last_is_mark || tail.place(HEAD_BYTES, head.kind, Reserve::Use) != Place::Here {
             return false;
         }
-        let start = tail.push(prepared, head.kind, &[]);
-        self.tail_at.store(start.after(HEAD_BYTES).to_raw(), Ordering::Release);
+        tail.push(prepared, head.kind, &[]);
         true
     }
 
@@ -608,10 +621,7 @@ impl Journal {
         loop {
             self.check_running()?;
             let mut writer = self.writer.lock();
-            self.write_buffered(&mut writer)?;
-            let mut tail = self.tail.lock();
-            // Another thread may have appended since. Then the bytes before this record are written first.
-            self.write_buffered_locked(&mut writer, &mut tail)?;
+            let mut tail = self.lock_written_tail(&mut writer)?;
             match tail.place(bytes, kind, reserve) {
                 Place::Here | Place::BufferFull => {}
                 place => {
@@ -624,7 +634,7 @@ impl Journal {
             let start = tail.reserve_place(kind, bytes);
             let end = start.after(bytes);
             let placed = prepared.place(tail.segment.salt, start);
-            self.note_appended(kind, end);
+            tail.publish_record(kind);
             drop(tail);
             return match writer.write_direct(start, &placed, body) {
                 Ok(()) => {
@@ -640,18 +650,19 @@ impl Journal {
         }
     }
 
-    /// Writes the few bytes that were appended since [`Journal::write_buffered`]. The tail lock blocks appends
-    /// meanwhile.
-    fn write_buffered_locked(&self, writer: &mut Writer, tail: &mut MutexGuard<'_, Tail>) -> Result<(), Error> {
-        writer.take(tail);
+    /// Writes all records, and returns the locked tail with an empty buffer.
+    fn lock_written_tail(&self, writer: &mut Writer) -> Result<TailGuard<'_>, Error> {
+        self.write_buffered(writer)?;
+        // Appends are blocked only while the few bytes are written that were appended since.
+        let mut tail = self.tail.lock();
+        writer.take(&mut tail);
         let end = writer.end();
-        match writer.write() {
-            Ok(()) => {
-                self.written_at.store(end.to_raw(), Ordering::Release);
-                Ok(())
-            }
-            Err(error) => MutexGuard::unlocked(tail, || Err(self.on_write_error(writer.at.segment, error))),
+        if let Err(error) = writer.write() {
+            drop(tail);
+            return Err(self.on_write_error(writer.at.segment, error));
         }
+        self.written_at.store(end.to_raw(), Ordering::Release);
+        Ok(tail)
     }
 
     /// Makes room for a record of `bytes`. The caller then tries again.
@@ -758,14 +769,12 @@ impl Journal {
     pub(crate) fn switch_to_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<(), Error> {
         let next = self.prepare_next(prepare)?;
         let mut writer = self.writer.lock();
-        self.write_buffered(&mut writer)?;
-        let mut tail = self.tail.lock();
-        self.write_buffered_locked(&mut writer, &mut tail)?;
-        self.seal(&mut writer, &mut tail, next)
+        let tail = self.lock_written_tail(&mut writer)?;
+        self.seal(&mut writer, tail, next)
     }
 
     /// Seals the active segment and activates `next`. All appended records must have been written.
-    fn seal(&self, writer: &mut Writer, tail: &mut MutexGuard<'_, Tail>, next: Arc<Segment>) -> Result<(), Error> {
+    fn seal(&self, writer: &mut Writer, mut tail: TailGuard<'_>, next: Arc<Segment>) -> Result<(), Error> {
         let at = tail.at();
         let saved_bytes = self.compressor.saved_bytes.load(Ordering::Relaxed);
         let head =
@@ -773,11 +782,12 @@ impl Journal {
         let placed = PreparedHead::new(&head, &[], self.durable()).place(tail.segment.salt, at);
         // A segment lacks room for its seal only if recovery truncated it while the device was full.
         if tail.capacity < at.offset + HEAD_BYTES {
-            extend(&*self.disk, tail, at.offset + HEAD_BYTES)?;
+            extend(&*self.disk, &mut tail, at.offset + HEAD_BYTES)?;
         }
         if let Err(source) = tail.segment.file.write_at(u64::from(at.offset), &placed) {
             let error = write_error(&tail.segment, source);
-            return Err(if error.is_fatal() { MutexGuard::unlocked(tail, || self.stop(error)) } else { error });
+            drop(tail);
+            return Err(if error.is_fatal() { self.stop(error) } else { error });
         }
         tail.next = None;
         self.compressor.saved_bytes.fetch_sub(saved_bytes, Ordering::Relaxed);
@@ -785,10 +795,9 @@ impl Journal {
         self.segment_table.seal(SegmentInfo { id, bytes, saved_bytes, sealed: true });
         self.segment_table.activate(&next);
         tail.rotate(next);
-        writer.take(tail);
-        let first = tail.at().to_raw();
-        self.tail_at.store(first, Ordering::Release);
-        self.written_at.store(first, Ordering::Release);
+        writer.take(&mut tail);
+        tail.publish();
+        self.written_at.store(tail.at().to_raw(), Ordering::Release);
         self.request_sync();
         Ok(())
     }

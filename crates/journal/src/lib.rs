@@ -10,6 +10,7 @@
 //! | `compression` | compressed bodies |
 //! | `segment` | one file, its header and creation |
 //! | `tail` | the bytes that are not in the page cache yet |
+//! | `tail_lock`, `insertion`, `sync` | how threads append to them concurrently |
 //! | `journal` | appending, and writing into the page cache |
 //! | `flush` | group commit, sync modes, the flusher thread |
 //! | `shared` | one sync for several journals |
@@ -41,6 +42,7 @@ mod damage;
 mod error;
 mod fault;
 mod flush;
+mod insertion;
 mod journal;
 mod offline;
 mod planted;
@@ -56,8 +58,10 @@ mod segment;
 mod segment_table;
 pub mod shared;
 mod stall;
+mod sync;
 mod sync_times;
 mod tail;
+mod tail_lock;
 mod waiters;
 mod window;
 

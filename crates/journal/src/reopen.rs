@@ -53,12 +53,12 @@ impl Suspended<'_> {
         let journal = self.journal;
         let opened = recover::open(&*journal.disk, journal.new_segments, start, replay)?;
         let (at, capacity) = (opened.recovered.tail, allocated(&opened.active)?);
+        let new = Tail::new(Arc::clone(&opened.active), at, capacity, opened.last_is_mark, journal.new_segments.bytes);
         let mut tail = journal.tail.lock();
-        *tail = Tail::new(Arc::clone(&opened.active), at, capacity, opened.last_is_mark, journal.new_segments.bytes);
         *self.writer = Writer::new(Arc::clone(&opened.active), at);
         journal.segment_table.replace(&opened.sealed, &opened.active);
-        journal.content_end.store(opened.content_end().to_raw(), Ordering::Release);
-        for frontier in [&journal.effects_end, &journal.durable_at, &journal.written_at, &journal.tail_at] {
+        tail.replace(new, opened.content_end());
+        for frontier in [&journal.durable_at, &journal.written_at] {
             frontier.store(at.to_raw(), Ordering::Release);
         }
         journal.write_stalled.store(false, Ordering::Release);

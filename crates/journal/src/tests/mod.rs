@@ -6,6 +6,7 @@ mod compressed;
 mod crash;
 mod damage;
 mod golden;
+mod insertion;
 mod property;
 mod range;
 mod reopen;
@@ -75,7 +76,7 @@ impl Rig {
     }
 
     fn append(&self, body: &[u8]) -> Appended {
-        self.journal.append(&head(RecordKind::Batch, 1), body, Reserve::Keep).unwrap()
+        self.journal.append(&head(RecordKind::Batch, 1), body, Reserve::Use).unwrap()
     }
 
     fn append_written(&self, body: &[u8]) -> Appended {

@@ -1,13 +1,17 @@
-//! Many appenders, one flusher, real files.
+//! Many appenders and one flusher, on real files and through power failures.
 
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 
 use env::{RealClock, RealDisk};
+use sim::{Cut, Loss};
 
-use super::head;
-use crate::{Error, Journal, Options, Position, Record, RecordKind, Reserve, SEGMENT_BYTES_MIN, SyncMode};
+use super::{Rig, head};
+use crate::{
+    Appended, Error, Journal, Options, Position, RECORD_BUFFERED_BYTES_MAX, Record, RecordKind, Reserve,
+    SEGMENT_BYTES_MIN, SyncMode,
+};
 
 const WRITERS: u64 = 8;
 const RECORDS: u64 = 300;
@@ -58,13 +62,25 @@ fn open(dir: &std::path::Path, sync: SyncMode) -> (Arc<Journal>, Vec<Written>) {
     (journal, seen)
 }
 
+/// Appends most records without the lock, and some in each of the ways that take it.
+fn append(journal: &Journal, version: u64) -> (Appended, Vec<u8>) {
+    let bytes = if version % 401 == 400 { RECORD_BUFFERED_BYTES_MAX.into() } else { version * 7 % 500 };
+    let body = vec![version as u8; bytes as usize];
+    let kind = if version.is_multiple_of(11) { RecordKind::Image } else { RecordKind::Batch };
+    let reserve = if version.is_multiple_of(13) { Reserve::Keep } else { Reserve::Applied };
+    let appended = journal.append(&head(kind, version), &body, reserve).unwrap();
+    let (effects_end, content_end, tail) = (journal.effects_end(), journal.content_end(), journal.tail());
+    assert!(appended.end <= content_end && effects_end <= content_end && content_end <= tail);
+    assert!(kind == RecordKind::Image || appended.end <= effects_end);
+    (appended, body)
+}
+
 /// Each writer appends its own numbered records and waits for each as the sync mode requires.
 fn write(journal: &Journal, writer: u64, sync: SyncMode) -> Vec<Written> {
     let mut written = Vec::new();
     for count in 0..RECORDS {
-        let body = vec![writer as u8; (count * 7 % 500) as usize];
         let version = writer * RECORDS + count;
-        let appended = journal.append(&head(RecordKind::Batch, version), &body, Reserve::Keep).unwrap();
+        let (appended, body) = append(journal, version);
         if sync == SyncMode::Always {
             wait_durable(journal, appended.end).unwrap();
             assert!(appended.end <= journal.durable());
@@ -118,6 +134,45 @@ fn concurrent_appenders_find_all_their_records_in_order() {
 #[test]
 fn concurrent_appenders_share_syncs_and_find_all_their_records() {
     appenders_and_flusher(SyncMode::Always);
+}
+
+#[test]
+fn a_power_failure_among_concurrent_appenders_keeps_a_prefix_with_every_synced_record() {
+    let Rig { journal, disk, .. } = &Rig::new();
+    // For each record, the length of the disk's trace after its sync, if its writer has waited for one.
+    let write = |writer: u64| {
+        let records = (writer * RECORDS..).take(RECORDS as usize / 2).map(|version| {
+            let (appended, body) = append(journal, version);
+            let synced = (version % 10 == 9).then(|| journal.sync().map(|()| disk.trace_count()).unwrap());
+            ((appended.start, body), synced)
+        });
+        records.collect::<Vec<_>>()
+    };
+    let mut records = thread::scope(|scope| {
+        let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(writer))).collect();
+        writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect::<Vec<_>>()
+    });
+    records.sort();
+    let (records, synced): (Vec<_>, Vec<_>) = records.into_iter().unzip();
+    for ops in (0..=disk.trace_count()).rev().step_by(disk.trace_count() / 20) {
+        let promised = synced.iter().rposition(|synced| synced.is_some_and(|synced| synced <= ops));
+        for loss in [Loss::Unsynced, Loss::Some(ops as u64)] {
+            let found = Rig::open(&disk.crash(Cut { ops, bytes: 0 }, loss)).replayed;
+            assert!(records.starts_with(&found), "not a prefix after {ops} operations, {loss:?}");
+            assert!(promised.is_none_or(|last| last < found.len()), "a loss after {ops} operations, {loss:?}");
+        }
+    }
+}
+
+#[test]
+fn a_thread_need_not_wait_for_the_write_of_another() {
+    let rig = Rig::new();
+    let (written, buffered) = (rig.append_written(b"first").end, rig.append(b"second").end);
+    let writer = rig.journal.writer.lock();
+    assert_eq!([written, buffered].map(|end| rig.journal.try_write_through(end).unwrap()), [true, false]);
+    drop(writer);
+    assert!(rig.journal.try_write_through(buffered).unwrap());
+    assert_eq!(rig.journal.written(), buffered);
 }
 
 #[test]
