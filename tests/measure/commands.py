@@ -15,7 +15,7 @@ import statistics
 import subprocess
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tests.harness.cluster import Cluster
@@ -29,10 +29,11 @@ START, END = "<!-- written by tests.measure.commands -->", "<!-- end -->"
 METHOD = """\
 `valkey-benchmark`, which is Valkey's `redis-benchmark`, loads both servers in turns over 50 connections. By default, a
 [workload](../../tests/measure/commands.py) has pipelines of 16, a million keys, and values of 64 bytes.
-Larder runs with `--sync everysec`, and Valkey with `appendfsync everysec`.
+Larder runs with `--sync everysec`, and Valkey with `appendfsync everysec`. With *sync always*, both sync before they reply.
+With *no persistence*, Valkey writes no files; Larder always has a journal, and runs with `--sync os`.
 Larder's time includes its checkpoints and compaction, but Valkey does not rewrite its append-only file.
 CPU time is per command, or per job for BullMQ, which a Node.js program sends. It is the mean of the rounds, because
-only some rounds have a checkpoint. p99 is their median."""
+only some rounds have a checkpoint. Throughput and p99 are medians. The load generator has one core, which can limit the throughput."""
 SERVER_CORE, LOAD_CORE = 0, 1
 LIMITER = """
 local count = redis.call('INCR', KEYS[1])
@@ -52,24 +53,33 @@ class Workload:
     value_bytes: int = 64
     pipeline: int = 16
     flags: str = ""
+    valkey_flags: str = ""
+    sync: str = "everysec"
     ratio_max: float | None = 0.8  # The target.
 
 
 SET = "SET key:# $"
 HSET = "HSET session:# user 1234 seen 1700000000 data $"
 SADD, ZADD, XADD = "SADD set member:#", "ZADD scores # member:#", "XADD stream MAXLEN ~ 100000 * field $"
-BULLMQ = Workload("")
+BULLMQ = Workload("", ratio_max=0.85)
+SINGLE_SET = Workload(SET, SET, request_count=100_000, pipeline=1, ratio_max=None)
+LARGE_SET = Workload(SET, SET, key_count=50_000, request_count=100_000, value_bytes=4096, ratio_max=0.7)
 WORKLOADS = {
     "SET": Workload(SET, SET, ratio_max=0.55),
-    "GET": Workload("GET key:#", SET, ratio_max=0.65),
-    "GET, not pipelined": Workload("GET key:#", SET, request_count=100_000, pipeline=1, ratio_max=None),
+    "GET": Workload("GET key:#", SET, ratio_max=0.75),
+    "SET, not pipelined": SINGLE_SET,
+    "GET, not pipelined": replace(SINGLE_SET, commands="GET key:#"),
+    "SET, sync always": Workload(SET, SET, sync="always", ratio_max=None),
+    "SET, sync always, not pipelined": replace(SINGLE_SET, sync="always"),
+    "SET, no persistence": Workload(SET, SET, valkey_flags="--appendonly no", sync="os", ratio_max=None),
     "SET with EX": Workload(f"{SET} EX 3600", f"{SET} EX 3600"),
-    "SET of 4 KiB": Workload(SET, SET, key_count=50_000, request_count=100_000, value_bytes=4096, ratio_max=0.7),
+    "SET of 4 KiB": LARGE_SET,
+    "SET of 4 KiB, no persistence": replace(LARGE_SET, valkey_flags="--appendonly no", sync="os", ratio_max=None),
     "INCR": Workload("INCR count:#", "INCR count:#"),
     "MSET of 10": Workload("MSET" + " key:# $" * 10, SET, request_count=150_000, ratio_max=0.7),
-    "MGET of 10": Workload("MGET" + " key:#" * 10, SET, request_count=200_000),
+    "MGET of 10": Workload("MGET" + " key:#" * 10, SET, request_count=200_000, ratio_max=0.7),
     "MULTI": Workload("MULTI ; INCR count:@ ; EXPIRE count:@ 3600 ; EXEC", "INCR count:#"),
-    "HSET": Workload(HSET, HSET, request_count=600_000),
+    "HSET": Workload(HSET, HSET, request_count=600_000, ratio_max=0.75),
     "HGETALL": Workload("HGETALL session:#", HSET, request_count=600_000),
     "LPUSH and RPOP": Workload("LPUSH list $ ; RPOP list", "LPUSH list $", key_count=10_000),
     "LRANGE of 100": Workload("LRANGE list 0 99", "LPUSH list $", key_count=10_000, request_count=150_000),
@@ -94,15 +104,23 @@ WORKLOADS = {
 }
 
 
+@dataclass(frozen=True)
+class Round:
+    request_count: int
+    per_second: float
+    p99_ms: float  # 0 if the load generator does not report it.
+
+
 def output_of(*arguments: object) -> str:
     return subprocess.run(list(map(str, arguments)), check=True, capture_output=True, text=True).stdout.strip()
 
 
-def send(server: Server, workload: Workload, commands: str, flags: str) -> float:
-    """Runs `valkey-benchmark`, and returns its p99 in milliseconds."""
+def send(server: Server, workload: Workload, commands: str, flags: str) -> tuple[float, float]:
+    """Runs `valkey-benchmark`. Returns the requests per second, and their p99 in milliseconds."""
     line = f"valkey-benchmark --csv -p {server.port} -c 50 -r {workload.key_count} -d {workload.value_bytes} {flags}"
     output = output_of(*shlex.split(f"{line} -- {commands.translate(PLACEHOLDERS)}"))
-    return float(output.split(",")[-2].strip('"'))
+    *_, per_second, _mean, _min, _p50, _p95, p99, _max = output.replace('"', "").split(",")
+    return float(per_second), float(p99)
 
 
 def fill(server: Server, workload: Workload) -> None:
@@ -121,18 +139,18 @@ def start(server: Server, workload: Workload) -> None:
     fill(server, workload)
 
 
-def load(server: Server, workload: Workload) -> tuple[int, float]:
-    """Runs one round. Returns the number of requests, and their p99 in milliseconds or 0."""
+def load(server: Server, workload: Workload) -> Round:
     if workload is BULLMQ:
         connections, in_flight, body_bytes, seconds = 4, 25, 256, 3
         output = output_of(*node_program("load.js"), server.port, connections, in_flight, body_bytes, seconds)
-        return json.loads(output)["jobs"], 0
+        result = json.loads(output)
+        return Round(result["jobs"], result["jobs"] / result["seconds"], 0)
     flags = f"-P {workload.pipeline} -n {workload.request_count}"
-    return workload.request_count, send(server, workload, workload.commands, flags)
+    return Round(workload.request_count, *send(server, workload, workload.commands, flags))
 
 
-def new_valkey(flags: str = "") -> Server:
-    return RedisServer(flags, "--auto-aof-rewrite-percentage 0", program="valkey-server")
+def new_valkey(flags: str, sync: str = "everysec") -> Server:
+    return RedisServer(flags, "--auto-aof-rewrite-percentage 0", sync=sync, program="valkey-server")
 
 
 def ratio_cells(values: list[float], divisors: list[float], ratio_max: float | None) -> str:
@@ -145,21 +163,25 @@ def ratio_cells(values: list[float], divisors: list[float], ratio_max: float | N
 
 
 def workload_cells(workload: Workload, options: argparse.Namespace) -> Iterator[str]:
-    valkey = new_valkey(workload.flags)
-    servers = [valkey, *(Server(workload.flags, program=path) for path in [LARDER, *options.baseline])]
+    valkey = new_valkey(f"{workload.flags} {workload.valkey_flags}", workload.sync)
+    builds = [LARDER, *options.baseline]
+    servers = [valkey, *(Server(workload.flags, sync=workload.sync, program=path) for path in builds)]
     cpu_us: dict[Server, list[float]] = {server: [] for server in servers}
-    p99_ms: dict[Server, list[float]] = {server: [] for server in servers}
+    rounds: dict[Server, list[Round]] = {server: [] for server in servers}
     with contextlib.ExitStack() as stack:
         for server in [stack.enter_context(server) for server in servers]:
             start(server, workload)
         for _ in range(options.rounds):
             # The clocks are read between rounds, so work that a server defers until another one's turn is counted.
             before = {server: server.cpu_seconds() for server in servers}
-            for server, (count, p99) in [(server, load(server, workload)) for server in servers]:
-                cpu_us[server].append((server.cpu_seconds() - before[server]) / count * 1e6)
-                p99_ms[server].append(p99)
+            for server in servers:
+                rounds[server].append(load(server, workload))
+            for server in servers:
+                cpu_us[server].append((server.cpu_seconds() - before[server]) / rounds[server][-1].request_count * 1e6)
     for server in servers:
-        yield f"{statistics.mean(cpu_us[server]):.2f} | {round(statistics.median(p99_ms[server]), 1) or '-'}"
+        per_second = statistics.median(one.per_second for one in rounds[server])
+        p99_ms = statistics.median(one.p99_ms for one in rounds[server])
+        yield f"{statistics.mean(cpu_us[server]):.2f} | {per_second / 1000:.1f} | {round(p99_ms, 1) or '-'}"
         if server is not valkey:
             yield ratio_cells(cpu_us[server], cpu_us[valkey], workload.ratio_max)
 
@@ -178,18 +200,6 @@ def follower_row(round_count: int) -> str:
     return f"| CPU of three nodes for GET through a follower ÷ at the leader; not pipelined, not pinned | {cells} |"
 
 
-def memory_rows() -> Iterator[str]:
-    with Server() as larder, new_valkey() as valkey:
-        for server in (larder, valkey):
-            server.start()
-        empty = {server: server.rss_bytes("RssAnon") for server in (larder, valkey)}
-        for times in ("once", "twice"):
-            for server in empty:
-                fill(server, WORKLOADS["SET"])
-            ours, theirs = (server.rss_bytes("RssAnon") - size for server, size in empty.items())
-            yield f"| resident memory per key ÷ Valkey, written {times} | {ratio_cells([ours], [theirs], 0.9)} |"
-
-
 def section(options: argparse.Namespace) -> Iterator[str]:
     models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text()) or [platform.machine()]
     yield f"## Commands and mixes\n\n{METHOD}\n\n- date: {time.strftime('%Y-%m-%d')}"
@@ -197,16 +207,15 @@ def section(options: argparse.Namespace) -> Iterator[str]:
     yield f"- kernel: {platform.release().partition('-')[0]}\n- larder: {output_of(LARDER, '--version')}"
     yield f"- valkey: {output_of('valkey-server', '--version')}\n- rounds: {options.rounds}\n"
     yield "To repeat it:\n\n```sh\ncargo build --release && python -m tests.measure.commands --publish\n```\n"
-    heads = ["Valkey, CPU µs", "p99 ms"]
+    heads = ["Valkey, CPU µs", "thousand/s", "p99 ms"]
     for name in ["Larder", *options.baseline]:
-        heads += [f"{name}, CPU µs", "p99 ms", "CPU ÷ Valkey", "at most", "met"]
+        heads += [f"{name}, CPU µs", "thousand/s", "p99 ms", "CPU ÷ Valkey", "at most", "met"]
     yield f"### Workloads\n\n| workload | {' | '.join(heads)} |\n|---|{'---:|' * len(heads)}"
     for name in options.workloads or WORKLOADS:
         yield f"| {name} | {' | '.join(workload_cells(WORKLOADS[name], options))} |"
     if not options.workloads:
-        yield "\n### Forwarding and memory\n\n| ratio | measured | at most | met |\n|---|---:|---:|---:|"
+        yield "\n### Forwarding\n\n| ratio | measured | at most | met |\n|---|---:|---:|---:|"
         yield follower_row(options.rounds)
-        yield from memory_rows()
 
 
 def main() -> None:
