@@ -168,10 +168,7 @@ impl Cell {
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     let etcd = Command::new(&setup.etcd_command).arg("--version").output();
     etcd.map_err(|source| wrk::unavailable(source, &setup.etcd_command, "etcd-server"))?;
-    let mut setup = setup.clone();
-    setup.no_pin = true;
-    let setup = &setup;
-    procfs::unpin()?;
+    let setup = &setup.unpinned()?;
     let busy = procfs::load_average()?;
     let mut writes = Vec::new();
     for value_bytes in flags.value_bytes.iter().map(|bytes| *bytes as usize) {

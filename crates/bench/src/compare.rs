@@ -1,5 +1,8 @@
 //! `compare`: throughput, latency and server CPU per request of Valkey, Larder and the echo floor.
 //!
+//! It is a tool for comparing two builds. The manual publishes the figures of `tests.measure.commands` instead, because
+//! that module uses Valkey's own load generator.
+//!
 //! For each sync mode and value size, all servers are started on the same core and filled with the same keys. Each cell
 //! (operation, pipeline) is then measured in rounds: valkey, larder, floor, valkey, larder, floor … So a slow minute of
 //! the machine affects all of them. Ratios are taken within a round. Only one server is under load at a time; the
@@ -11,7 +14,6 @@
 //! a checkpoint between runs.
 
 mod page;
-mod workers;
 
 use std::collections::BTreeMap;
 
@@ -64,7 +66,7 @@ pub struct Flags {
     /// Requests per run without pipelining [default: 100000; 8 times that with]
     #[arg(long)]
     requests: Option<u64>,
-    /// Name of the section and its plots
+    /// Name of the report
     #[arg(long, default_value = "compare", value_name = "NAME")]
     page: String,
     /// Measure SET and GET with redis-benchmark as well, to check this load generator
@@ -151,7 +153,7 @@ impl Cell {
     }
 }
 
-/// Measures and writes the section `compare` and a plot per sync mode.
+/// Measures and writes the report, by default to `target/bench`.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     peer::identify(setup)?;
     let mut cells = Vec::new();
@@ -161,8 +163,7 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
             cells.extend(measure_group(setup, flags, *sync, *value_bytes)?);
         }
     }
-    let workers = workers::measure_all(setup, flags, &cells)?;
-    page::write(setup, flags, &cells, &workers)
+    page::write(&setup.unpublished(), flags, &cells)
 }
 
 fn measure_group(setup: &Setup, flags: &Flags, sync: Sync, value_bytes: usize) -> Result<Vec<Cell>, Error> {

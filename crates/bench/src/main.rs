@@ -59,6 +59,10 @@ use clap::{Args, FromArgMatches, Parser, Subcommand};
 use crate::error::Error;
 use crate::setup::Setup;
 
+/// The flags of the two sections that no command writes by default.
+const SMALL_KEYS: &[&str] = &["--small-keys", "--seconds", "12"];
+const CLUSTER_DELAY: &[&str] = &["--round-trip-ms", "1", "--pipeline", "1"];
+
 /// The server's, since `engine` measures what the server runs.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -77,12 +81,12 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Everything below with its defaults, one after the other
+    /// Every measurement that the manual shows, one after the other, and then the chart
     All {
         #[command(flatten)]
         setup: Setup,
     },
-    /// Throughput, latency and server CPU per request, compared with Valkey
+    /// Throughput, latency and server CPU per request, compared with Valkey or another build; writes to target/bench
     Compare {
         #[command(flatten)]
         setup: Setup,
@@ -236,27 +240,30 @@ fn run(task: Task) -> Result<(), Error> {
 }
 
 fn run_all(setup: &Setup) -> Result<(), Error> {
-    compare::run(setup, &defaults())?;
-    memory::run(setup, &defaults())?;
-    elements::run(setup, &defaults())?;
-    restart::run(setup, &defaults())?;
-    pauses::run(setup, &defaults())?;
-    spill::run(setup, &defaults())?;
-    disk::run(setup, &defaults())?;
-    engine::run(setup, &defaults())?;
+    memory::run(setup, &flags(&[]))?;
+    elements::run(setup, &flags(&[]))?;
+    restart::run(setup, &flags(&[]))?;
+    pauses::run(setup, &flags(&[]))?;
+    spill::run(setup, &flags(&[]))?;
+    disk::run(setup, &flags(&[]))?;
+    disk::run(setup, &flags(SMALL_KEYS))?;
+    engine::run(setup, &flags(&[]))?;
     engine::threads::run(setup)?;
-    http::run(setup, &defaults())?;
-    blobs::run(setup, &defaults())?;
-    s3::run(setup, &defaults())?;
-    cluster::run(setup, &defaults())?;
-    shards::run(setup, &defaults())?;
-    queues::run(setup, &defaults())?;
+    http::run(setup, &flags(&[]))?;
+    s3::run(setup, &flags(&[]))?;
+    // The remaining sections are published for servers that can use all cores.
+    let setup = &setup.unpinned()?;
+    blobs::run(setup, &flags(&[]))?;
+    cluster::run(setup, &flags(&[]))?;
+    cluster::run(setup, &flags(CLUSTER_DELAY))?;
+    shards::run(setup, &flags(&[]))?;
+    queues::run(setup, &flags(&[]))?;
     chart::run(&setup.out_dir())
 }
 
-/// Flags as if none had been given.
-fn defaults<F: Args + FromArgMatches>() -> F {
-    let matches = F::augment_args(clap::Command::new("defaults")).get_matches_from(["defaults"]);
+/// Parses the flags of one measurement.
+fn flags<F: Args + FromArgMatches>(args: &[&str]) -> F {
+    let matches = F::augment_args(clap::Command::new("flags").no_binary_name(true)).get_matches_from(args);
     F::from_arg_matches(&matches).expect("every flag has a default or is optional")
 }
 
@@ -272,10 +279,18 @@ mod tests {
 
     #[test]
     fn every_measurement_has_defaults() {
-        let _: (compare::Flags, memory::Flags) = (defaults(), defaults());
-        let _: (restart::Flags, pauses::Flags, spill::Flags) = (defaults(), defaults(), defaults());
-        let _: (engine::Flags, elements::Flags, http::Flags) = (defaults(), defaults(), defaults());
-        let _: (cluster::Flags, queues::Flags, s3::Flags) = (defaults(), defaults(), defaults());
-        let _: (shards::Flags, disk::Flags) = (defaults(), defaults());
+        let _: (compare::Flags, memory::Flags) = (flags(&[]), flags(&[]));
+        let _: (restart::Flags, pauses::Flags, spill::Flags) = (flags(&[]), flags(&[]), flags(&[]));
+        let _: (engine::Flags, elements::Flags, http::Flags) = (flags(&[]), flags(&[]), flags(&[]));
+        let _: (cluster::Flags, queues::Flags, s3::Flags) = (flags(&[]), flags(&[]), flags(&[]));
+        let _: (shards::Flags, disk::Flags) = (flags(&[]), flags(&[]));
+        let _: (disk::Flags, cluster::Flags) = (flags(SMALL_KEYS), flags(CLUSTER_DELAY));
+    }
+
+    #[test]
+    fn compare_writes_outside_the_manual_by_default() {
+        let out_dir = |args| flags::<Setup>(args).unpublished().out_dir();
+        assert_eq!(out_dir(&[]), PathBuf::from("target/bench"));
+        assert_eq!(out_dir(&["--out-dir", "results"]), PathBuf::from("results"));
     }
 }

@@ -7,7 +7,7 @@ pub const COMMANDS: &str = "tests.measure.commands";
 
 /// Each page, and the measurements on it. Any other measurement gets a page with its own name.
 const PAGES: &[(&str, &[&str])] = &[
-    ("keys", &[COMMANDS, "compare", "sync", "types", "http", "engine", "threads"]),
+    ("keys", &[COMMANDS, "http", "engine", "threads"]),
     ("memory", &["memory", "elements", "spill"]),
     ("disk", &["disk", "small-keys"]),
     ("latency", &["pauses", "restart"]),

@@ -16,7 +16,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::client::{self, Client};
 use crate::error::Error;
 use crate::peer;
-use crate::procfs;
 use crate::resp::Reply;
 use crate::setup::Setup;
 
@@ -140,8 +139,6 @@ pub struct Launch {
     pub flags: Vec<String>,
     /// A program to start instead of the contestant's usual one.
     pub program: Option<String>,
-    /// Larder's worker threads. With a number, the server is not pinned; without, it has one thread per core.
-    pub workers: Option<usize>,
     /// The directory of the cgroup that the server starts in.
     pub cgroup: Option<PathBuf>,
 }
@@ -160,7 +157,6 @@ impl Launch {
             http_port: 0,
             flags,
             program: None,
-            workers: None,
             cgroup: None,
         }
     }
@@ -218,7 +214,6 @@ impl Launch {
         args.extend(["--port".into(), port, "--admin-port".into(), "0".into()]);
         args.extend(["--http-port".into(), self.http_port.to_string()]);
         args.extend(["--sync".into(), self.sync.larder_flag().into()]);
-        args.extend(self.workers.iter().flat_map(|count| ["--io-threads".into(), count.to_string()]));
         args.extend(self.memory_max.iter().flat_map(|max| ["--maxmemory".into(), max.clone()]));
         args
     }
@@ -322,11 +317,7 @@ impl Server {
         let err = out.try_clone().map_err(Error::io("create a log file"))?;
         let mut command = launch.command(setup, &place.data_dir(), place.port)?;
         command.stdin(Stdio::null()).stdout(out).stderr(err);
-        if launch.workers.is_some() {
-            procfs::unpin()?;
-        } else {
-            setup.pin_to_server_core()?;
-        }
+        setup.pin_to_server_core()?;
         let spawned = command.spawn();
         setup.pin_to_load_core()?;
         let child = spawned.map_err(|source| {

@@ -24,6 +24,9 @@ const FILL_CONNECTIONS: usize = 8;
 /// Time for a server to finish its background work (flush, allocator, lazy frees).
 const SETTLE: Duration = Duration::from_millis(1500);
 
+/// The default directory of results that the manual does not show.
+const UNPUBLISHED_DIR: &str = "target/bench";
+
 /// Flags of every measurement.
 #[derive(Args, Clone, Debug)]
 pub struct Setup {
@@ -72,7 +75,7 @@ pub struct Setup {
     /// Rounds per figure [default: 5, with --quick or for `disk` 2]
     #[arg(long, value_name = "COUNT")]
     rounds: Option<u32>,
-    /// Where tables and plots go [default: docs/benchmarks, with --quick target/bench]
+    /// Where tables and plots go [default: docs/benchmarks, with --quick or for `compare` target/bench]
     #[arg(long, value_name = "DIR")]
     out_dir: Option<PathBuf>,
     /// Where data directories of the servers live while they run; must be on a real disk
@@ -91,10 +94,21 @@ impl Setup {
         Self { rounds: self.rounds.or(Some(rounds)), ..self.clone() }
     }
 
+    /// Returns this setup with a default for `--out-dir` that is outside the manual.
+    pub fn unpublished(&self) -> Self {
+        Self { out_dir: self.out_dir.clone().or_else(|| Some(UNPUBLISHED_DIR.into())), ..self.clone() }
+    }
+
     /// Where tables and plots go.
     pub fn out_dir(&self) -> PathBuf {
-        let default = if self.quick { "target/bench" } else { "docs/benchmarks" };
+        let default = if self.quick { UNPUBLISHED_DIR } else { "docs/benchmarks" };
         self.out_dir.clone().unwrap_or_else(|| default.into())
+    }
+
+    /// Unpins the calling thread, and returns this setup with `--no-pin`.
+    pub fn unpinned(&self) -> Result<Self, Error> {
+        procfs::unpin()?;
+        Ok(Self { no_pin: true, ..self.clone() })
     }
 
     /// `count`, or less of it for a quick run.

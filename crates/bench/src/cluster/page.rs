@@ -176,12 +176,8 @@ fn targets(writes: &[Cell], reads: &[Cell]) -> Vec<Target> {
         let check = Check { claim, measured: cell.ratio(side, to, figure), bound };
         Target { check, p99_us: [side, to].map(|side| cell.spread(side, |s| s.p99_us)) }
     };
-    let cpu = |cell: &Cell, request: &str, side, bound| {
-        let (to, what) = match side {
-            Side::Follower => (Side::Leader, "CPU ÷ at the leader"),
-            _ => (Side::Single, "CPU ÷ single node"),
-        };
-        target(cell, request, what, [side, to], |s| s.cpu_us, Bound::AtMost(bound))
+    let cpu = |cell: &Cell, request: &str, bound| {
+        target(cell, request, "CPU ÷ single node", [Side::Leader, Side::Single], |s| s.cpu_us, Bound::AtMost(bound))
     };
     let rate = |cell: &Cell, bound| {
         target(cell, "SET", "writes/s ÷ etcd", [Side::Leader, Side::Etcd], |s| s.per_s, Bound::AtLeast(bound))
@@ -189,17 +185,12 @@ fn targets(writes: &[Cell], reads: &[Cell]) -> Vec<Target> {
     let mut targets = Vec::new();
     for cell in writes {
         match (cell.clients, cell.pipeline) {
-            (1, 1) => targets.extend([cpu(cell, "SET", Side::Leader, 4.0), rate(cell, 2.5)]),
-            (50, 1) => targets.push(cpu(cell, "SET", Side::Leader, 1.8)),
+            (1, 1) => targets.extend([cpu(cell, "SET", 4.0), rate(cell, 2.5)]),
+            (50, 1) => targets.push(cpu(cell, "SET", 1.8)),
             (_, 1) => {}
             _ => targets.push(rate(cell, 10.0)),
         }
     }
-    for cell in reads {
-        if cell.pipeline == 1 {
-            targets.push(cpu(cell, "GET through a follower", Side::Follower, 1.3));
-        }
-        targets.push(cpu(cell, "GET at the leader", Side::Leader, 1.1));
-    }
+    targets.extend(reads.iter().map(|cell| cpu(cell, "GET at the leader", 1.1)));
     targets
 }
