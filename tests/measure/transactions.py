@@ -42,29 +42,33 @@ def load(cluster: Cluster, count: int, *args: object) -> tuple[float, float]:
 def main() -> None:
     """Prints a table."""
     parser = argument_parser(__doc__)
-    parser.add_argument("old", help="a release whose MGET is atomic only within each shard")
+    parser.add_argument("old", nargs="?", help="another build, to compare the CPU time of MGET and MSET with")
     parser.add_argument("--rounds", type=int, default=5)
     options, figures = parser.parse_args(), defaultdict(list)
     with contextlib.ExitStack() as stack:
-        new, old = (
+        clusters = [
             stack.enter_context(Cluster("--segment-bytes 64mb", program=path, elections=True))
-            for path in (LARDER, options.old)
-        )
-        for cluster in new, old:
+            for path in filter(None, (LARDER, options.old))
+        ]
+        for cluster in clusters:
             spread(cluster, 0, 4)
             load(cluster, 50_000, "-r", 10_000, "-P", 50, "SET", KEY, "v" * 100)
+        new = clusters[0]
         keys = [key_in(shard) for shard in shards_of(new.nodes[0], 0)]
         for _ in range(options.rounds):
             within = latency_ms(new, [(key, f"{{{key}}}2") for key in keys])
             across = latency_ms(new, list(zip(keys, keys[1:] + keys[:1], strict=True)))
-            reads = [load(cluster, 20_000, "-r", 10_000, "MGET", *[KEY] * 10)[1] for cluster in (new, old)]
+            reads = [load(cluster, 20_000, "-r", 10_000, "MGET", *[KEY] * 10)[1] for cluster in clusters]
             hundred = [word for _ in range(100) for word in (KEY, "v")]
-            writes = [load(cluster, 2000, "-c", 20, "-r", 1_000_000, "MSET", *hundred)[1] for cluster in (new, old)]
+            writes = [load(cluster, 2000, "-c", 20, "-r", 1_000_000, "MSET", *hundred)[1] for cluster in clusters]
+            if options.old:
+                figures["CPU time of MGET of 10 keys ÷ the earlier release"].append(reads[0] / reads[1])
+                figures["CPU time of MSET of 100 keys ÷ the earlier release"].append(writes[0] / writes[1])
             for name, figure in {
                 "ms of a transaction in one slot": within,
                 "latency over two shards ÷ in one slot": across / within,
-                "CPU time of MGET of 10 keys ÷ the earlier release": reads[0] / reads[1],
-                "CPU time of MSET of 100 keys ÷ the earlier release": writes[0] / writes[1],
+                "CPU µs of MGET of 10 keys": reads[0],
+                "CPU µs of MSET of 100 keys": writes[0],
                 "MSETs per second, 2 of 10,000 keys": load(
                     new, 5000, "-r", 10_000, "MSET", KEY, "v" * 100, KEY, "v" * 100
                 )[0],
