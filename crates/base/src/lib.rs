@@ -14,6 +14,7 @@ pub mod json;
 pub mod media_type;
 pub mod name;
 pub mod number;
+pub mod prefetch;
 pub mod shared;
 pub mod size;
 pub mod slot;

@@ -83,6 +83,12 @@ impl Insertion {
         (Position::from_raw(state & !FLAGS), state & ADVANCED != 0)
     }
 
+    /// Begins to take the position's cache line from the core that has inserted last.
+    #[inline(always)]
+    pub(crate) fn prefetch(&self) {
+        base::prefetch::prefetch_for_write(std::ptr::from_ref(&self.state).cast());
+    }
+
     /// Inserts a record, and returns where it starts. `head` gets the segment's salt and that position.
     #[inline(always)]
     pub(crate) fn insert(
@@ -113,7 +119,7 @@ impl Insertion {
         let at = Position::from_raw(state & !FLAGS);
         let head = head(opening.salt.load(Relaxed), at);
         // SAFETY: the reserved bytes lie between the start and the limit, which `open` has checked against the buffer. No other
-        // thread has reserved them, and `close` does not return before the counter has grown.
+        // thread has reserved them, and `close` does not succeed before the counter has grown.
         unsafe {
             let record = opening.address.load(Relaxed).add((at.offset - opening.start.load(Relaxed)) as usize);
             // The padding comes first, because the body overwrites a part of it.
@@ -134,7 +140,7 @@ impl Insertion {
     /// Lets threads append to `buffer`, which ends at `at`, up to the offset `limit`.
     ///
     /// # Safety
-    /// The buffer must be closed. Until [`Insertion::close`] has returned, only the length of `buffer` may be read, and it must
+    /// The buffer must be closed. Until [`Insertion::close`] has succeeded, only the length of `buffer` may be read, and it must
     /// not be dropped while another thread can call [`Insertion::insert`].
     pub(crate) unsafe fn open(&self, buffer: &mut Vec<u8>, at: Position, limit: u32, salt: u64) {
         assert!(at.offset.is_multiple_of(ALIGN_BYTES), "records start aligned");
@@ -148,26 +154,31 @@ impl Insertion {
     }
 
     /// Stops the insertions, waits for those in progress, and extends `buffer` by their records. Returns whether there are any.
+    /// If `is_late` returns true during the wait, the buffer stays open, and the result is `None`.
     ///
     /// # Safety
     /// `buffer` must be the one that was opened last, and it must still be open.
-    pub(crate) unsafe fn close(&self, buffer: &mut Vec<u8>) -> bool {
+    pub(crate) unsafe fn close(&self, buffer: &mut Vec<u8>, mut is_late: impl FnMut() -> bool) -> Option<bool> {
         let (opening, state) = (&self.opening.0, self.state.0.fetch_or(CLOSED, AcqRel));
         if state & ADVANCED == 0 {
-            return false;
+            return Some(false);
         }
         let bytes = (state & !FLAGS) as u32 - opening.start.load(Relaxed);
         let reserved_bytes = opening.reserved_bytes.load(Relaxed).wrapping_add(bytes);
-        opening.reserved_bytes.store(reserved_bytes, Relaxed);
         // No counter runs ahead of the reservations, so the sum need not be read at one instant.
         let copied_bytes =
             || self.copied_bytes.iter().fold(0u32, |sum, counter| sum.wrapping_add(counter.0.load(Acquire)));
         let mut attempt_count = 0;
         while copied_bytes() != reserved_bytes {
+            if is_late() {
+                self.state.0.store(state, Release);
+                return None;
+            }
             back_off(&mut attempt_count);
         }
+        opening.reserved_bytes.store(reserved_bytes, Relaxed);
         // SAFETY: the reserved bytes follow the buffer's old length without holes, and all of them have been written.
         unsafe { buffer.set_len(buffer.len() + bytes as usize) };
-        true
+        Some(true)
     }
 }

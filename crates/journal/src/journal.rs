@@ -234,6 +234,8 @@ impl Journal {
         if (BODY_BYTES_MAX as usize) < body.len() {
             return Err(Error::RecordTooLarge { body_bytes: body.len() as u64 });
         }
+        // The cache line arrives while the checksums are computed.
+        self.tail.prefetch();
         match self.compressor.compress(head.kind, [body, &[]]) {
             None => self.append_prepared(PreparedHead::new(head, body, self.durable()), head, body, reserve),
             Some(compressed) => self.append_compressed(head, compressed, body.len(), reserve),

@@ -42,6 +42,12 @@ impl TailLock {
         lock
     }
 
+    /// Call it a little before [`TailLock::insert`].
+    #[inline(always)]
+    pub(crate) fn prefetch(&self) {
+        self.insertion.prefetch();
+    }
+
     /// Appends a record with effects that may use the reserve, and returns where it starts. Returns `None` if it needs the lock.
     #[inline(always)]
     pub(crate) fn insert(&self, head: &PreparedHead, body: &[u8]) -> Option<Position> {
@@ -61,23 +67,25 @@ impl TailLock {
     }
 
     pub(crate) fn lock(&self) -> TailGuard<'_> {
-        self.guard(self.mutex.lock())
+        self.guard(self.mutex.lock(), || false).expect("it waits for every copy")
     }
 
+    /// The timeout also applies to the copies in progress.
     pub(crate) fn try_lock_for(&self, timeout: Duration) -> Option<TailGuard<'_>> {
-        self.mutex.try_lock_for(timeout).map(|tail| self.guard(tail))
+        let deadline_ns = env::monotonic_ns().saturating_add(timeout.as_nanos() as u64);
+        self.guard(self.mutex.try_lock_for(timeout)?, || deadline_ns < env::monotonic_ns())
     }
 
-    fn guard<'l>(&'l self, mut tail: MutexGuard<'l, Tail>) -> TailGuard<'l> {
+    fn guard<'l>(&'l self, mut tail: MutexGuard<'l, Tail>, is_late: impl FnMut() -> bool) -> Option<TailGuard<'l>> {
         // SAFETY: the last guard has opened this buffer, and only a guard gives access to it.
-        let has_grown = unsafe { self.insertion.close(&mut tail.buffer) };
+        let has_grown = unsafe { self.insertion.close(&mut tail.buffer, is_late) }?;
         if has_grown {
             tail.last_is_mark = false;
             for end in [&self.content_end, &self.effects_end] {
                 end.store(tail.at().to_raw(), Ordering::Release);
             }
         }
-        TailGuard { lock: self, tail }
+        Some(TailGuard { lock: self, tail })
     }
 
     /// Where the next record goes.

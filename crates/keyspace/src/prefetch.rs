@@ -11,7 +11,7 @@
 //!
 //! Prefetching is only an optimization: no reply depends on it.
 
-#![expect(unsafe_code, reason = "prefetch instructions are intrinsics; entries behind candidates are read")]
+#![expect(unsafe_code, reason = "entries behind candidates are read")]
 
 use crate::entry::{Slot, Stored};
 use crate::hashed::{KEYS_MAX, KeyHash};
@@ -21,6 +21,7 @@ use crate::keyspace::Keyspace;
 use crate::partition::Partition;
 use crate::table::{BucketHints, ChainLevel, Table, Within};
 use crate::value::Value;
+use base::prefetch::{prefetch, prefetch_for_write};
 use base::{DbId, PartitionId};
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -258,29 +259,6 @@ impl Partition {
             }
         }
     }
-}
-
-#[inline(always)]
-pub(crate) fn prefetch(address: *const u8) {
-    #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch has no effect but on caches, whatever the address.
-    unsafe {
-        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = address;
-}
-
-/// As [`prefetch`], but also takes the line from the other cores. Otherwise a write to it would wait for them again.
-#[inline(always)]
-fn prefetch_for_write(address: *const u8) {
-    #[cfg(all(target_arch = "x86_64", not(miri)))]
-    // SAFETY: as in `prefetch`. The intrinsic would need a target feature, but processors without it ignore the instruction.
-    unsafe {
-        std::arch::asm!("prefetchw [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
-    }
-    #[cfg(not(all(target_arch = "x86_64", not(miri))))]
-    prefetch(address);
 }
 
 #[cfg(test)]

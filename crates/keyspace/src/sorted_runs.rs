@@ -8,7 +8,7 @@
 //! - Each run's items are at least its bound, and less than the next run's bound.
 //! - A run has 1 to [`RUN_ITEMS_MAX`] items. All but the first and the last have at least [`RUN_ITEMS_MIN`].
 
-use crate::prefetch::prefetch;
+use base::prefetch::prefetch;
 use std::collections::BTreeMap;
 
 const RUN_ITEMS_MAX: usize = 64;

@@ -519,7 +519,7 @@ impl Table {
         let mut moved_count = 0;
         self.empty_chain(index, |_, slot| {
             // A slot is usually an address, and `hash_of` reads from it.
-            crate::prefetch::prefetch(crate::entry::Slot(slot).address());
+            base::prefetch::prefetch(crate::entry::Slot(slot).address());
             if let Some(free) = moved.get_mut(moved_count) {
                 *free = slot;
                 moved_count += 1;

@@ -89,9 +89,13 @@ impl Model {
 
     /// Takes the records out of the buffer. With `seals`, it continues in the next segment.
     fn write(&self, seals: bool) -> Vec<u8> {
+        self.try_write(seals, false).unwrap()
+    }
+
+    fn try_write(&self, seals: bool, is_late: bool) -> Option<Vec<u8>> {
         let owner = &mut *self.owner.lock().unwrap();
         // SAFETY: the last holder of the lock has opened this buffer.
-        let has_grown = unsafe { self.insertion.close(&mut owner.buffer) };
+        let has_grown = unsafe { self.insertion.close(&mut owner.buffer, || is_late) }?;
         assert_eq!(has_grown, !owner.buffer.is_empty());
         self.places.iter().for_each(|place| place.with_mut(|_| ()));
         let end = owner.start.after(owner.buffer.len() as u32);
@@ -100,10 +104,11 @@ impl Model {
         self.insertion.set_position(owner.start);
         owner.written.append(&mut owner.buffer);
         self.open(owner);
-        owner.written.clone()
+        Some(owner.written.clone())
     }
 
     fn append(&self, fill: u8) -> Position {
+        self.insertion.prefetch();
         let head = |salt, at: Position| {
             let start = Position::from_raw(salt);
             assert_eq!(start.segment, at.segment, "the salt is that of the record's segment");
@@ -157,6 +162,11 @@ fn a_write_takes_only_complete_records_and_loses_none() {
 #[test]
 fn threads_may_share_a_counter() {
     check(2, [1, 1], |model| drop(model.write(false)));
+}
+
+#[test]
+fn a_write_that_gives_up_loses_nothing() {
+    check(2, [0, 1], |model| drop(model.try_write(false, true)));
 }
 
 #[test]

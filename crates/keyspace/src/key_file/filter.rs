@@ -45,7 +45,7 @@ impl Filter {
     }
 
     pub fn prefetch(&self, hash: u64) {
-        crate::prefetch::prefetch(std::ptr::from_ref(&self.0[probe(hash, self.0.len()).0]).cast());
+        base::prefetch::prefetch(std::ptr::from_ref(&self.0[probe(hash, self.0.len()).0]).cast());
     }
 
     pub fn bytes(&self) -> usize {
