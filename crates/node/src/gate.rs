@@ -8,10 +8,14 @@
 
 use crate::cluster::{LeaderEpoch, LeadershipLost};
 use crate::node::Node;
+use env::Clock;
 use journal::{Error, Position, SyncMode};
 use std::fmt;
 use std::future::poll_fn;
 use std::task::Poll;
+
+/// After this time, the other thread was probably preempted or waits for the disk. Then a worker sleeps, to free its processor.
+const AWAKE_WAIT_NS_MAX: u64 = 200_000;
 
 /// Why a reply must not be sent. The outcome of the writes that it reveals is unknown.
 #[derive(Debug)]
@@ -101,8 +105,23 @@ impl Node {
             return Ok(env::monotonic_ns().saturating_sub(begun_ns));
         }
         run_other_tasks().await;
-        self.journal.write_through(revealed)?;
+        if !self.journal.try_write_through(revealed)? {
+            self.write_after_other_thread(revealed).await?;
+        }
         Ok(0)
+    }
+
+    /// Serves other connections while another thread writes to the page cache. A sleep and a wake-up would take longer than that.
+    async fn write_after_other_thread(&self, end: Position) -> Result<(), Error> {
+        let begun_ns = self.clock.monotonic_ns();
+        while self.clock.monotonic_ns().saturating_sub(begun_ns) < AWAKE_WAIT_NS_MAX {
+            // After tokio's `yield_now`, no other worker could take over the task while this one runs a slow command.
+            run_other_tasks().await;
+            if self.journal.try_write_through(end)? {
+                return Ok(());
+            }
+        }
+        self.journal.write_through(end)
     }
 
     /// Waits until everything before `end` is durable.

@@ -7,6 +7,7 @@
 //! | [`rig`]      | a node without threads on a simulated disk, run by hand                              |
 //! | [`space`]    | a full device is reported in words, and works again when there is space              |
 //! | [`steps`]    | random sequences of commands and of what the node's threads do between them          |
+//! | [`gate`]     | a reply that waits for another thread's write does not put its own thread to sleep   |
 //! | [`history`]  | every state of a run, and which ones may be found after a crash                      |
 //! | [`reopened`] | a reopened node has the state it was closed with, by checkpoints or by journal alone |
 //! | [`fatal`]    | a failed sync, or damage in the middle of a batch, stops the node, and is reported   |
@@ -35,6 +36,7 @@ mod crash;
 mod damage;
 mod fatal;
 mod fuzzy;
+mod gate;
 mod history;
 #[path = "../../../commands/tests/commands/harness/host.rs"]
 mod host;
