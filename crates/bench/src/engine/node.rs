@@ -143,6 +143,12 @@ impl EngineNode {
         self.node.journal.write_through(end).map_err(Error::engine("write to the journal"))
     }
 
+    /// As [`EngineNode::write_through`], but returns false while another thread writes.
+    #[inline]
+    pub fn try_write_through(&self, end: Position) -> Result<bool, Error> {
+        self.node.journal.try_write_through(end).map_err(Error::engine("write to the journal"))
+    }
+
     /// Waits as a reply does with `always`: everything before `end` is on disk.
     pub async fn durable(&self, end: Position) -> Result<(), Error> {
         self.node.durable(end).await.map_err(Error::engine("sync the journal"))
