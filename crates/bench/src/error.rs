@@ -63,6 +63,9 @@ impl fmt::Display for Error {
             Self::WrongAnswer { detail } => write!(f, "wrong answer: {detail}"),
             Self::NotResp { byte } => write!(f, "a reply started with byte {byte:#04x}, which is not RESP"),
             Self::Engine { op, source } => write!(f, "cannot {op}: {source}"),
+            Self::NoPage { page: crate::section::COMMANDS, dir } => {
+                write!(f, "{} lacks the section of `python -m tests.measure.commands --publish`", dir.display())
+            }
             Self::NoPage { page, dir } => {
                 write!(f, "{} lacks the measurement {page}: run `larder-bench {page}`", dir.display())
             }

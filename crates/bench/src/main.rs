@@ -258,7 +258,14 @@ fn run_all(setup: &Setup) -> Result<(), Error> {
     cluster::run(setup, &flags(CLUSTER_DELAY))?;
     shards::run(setup, &flags(&[]))?;
     queues::run(setup, &flags(&[]))?;
-    chart::run(&setup.out_dir())
+    match chart::run(&setup.out_dir()) {
+        // A new directory lacks the section of `tests.measure.commands`.
+        Err(missing @ Error::NoPage { .. }) => {
+            eprintln!("the chart is not drawn: {missing}");
+            Ok(())
+        }
+        drawn => drawn,
+    }
 }
 
 /// Parses the flags of one measurement.
