@@ -103,7 +103,7 @@ def run_rounds(options) -> int:
         for index in range(options.rounds):
             server.sync = SYNC_MODES[index % len(SYNC_MODES)]
             flags = FLAGS[index % len(FLAGS)].format(small=options.segment_bytes, tight=options.maxmemory)
-            server.flags = flags.split() if larder else []
+            server.flags = f"--io-threads {options.workers} {flags}".split() if larder else []
             acked_before = sum(writer.acked_count for writer in writers)
             how, restart_s, problems = play_round(server, writers, shared, rng)
             flying = sum(len(writer.model.flying) for writer in writers)
@@ -164,6 +164,7 @@ def main() -> int:
     options = argument_parser(__doc__)
     options.add_argument("--rounds", type=int, default=200)
     options.add_argument("--writers", type=int, default=4)
+    options.add_argument("--workers", type=int, default=8, help="threads of the server; more than its cores get preempted")
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options.add_argument("--segment-bytes", type=int, default=1 << 20, help="of the rounds with small segments")
     options.add_argument("--maxmemory", default="8mb", help="of the rounds with a tight memory limit")
