@@ -11,6 +11,7 @@ import os
 import platform
 import re
 import shlex
+import signal
 import statistics
 import subprocess
 import time
@@ -32,6 +33,8 @@ METHOD = """\
 Larder runs with `--sync everysec`, and Valkey with `appendfsync everysec`. With *sync always*, both sync before they reply.
 With *no persistence*, Valkey writes no files; Larder always has a journal, and runs with `--sync os`.
 Larder's time includes its checkpoints and compaction, but Valkey does not rewrite its append-only file.
+Each server is suspended during the other's turn, so the figures are those of a continuous load. A Larder that is idle for a second
+between bursts writes an additional checkpoint each time.
 CPU time is per command, or per job for BullMQ, which a Node.js program sends. It is the mean of the rounds, because
 only some rounds have a checkpoint. Throughput and p99 are medians. The load generator has one core, which can limit the throughput."""
 SERVER_CORE, LOAD_CORE = 0, 1
@@ -149,6 +152,15 @@ def load(server: Server, workload: Workload) -> Round:
     return Round(workload.request_count, *send(server, workload, workload.commands, flags))
 
 
+def load_alone(server: Server, others: list[Server], workload: Workload) -> Round:
+    """Suspends the other servers, whose background work would take the core that they share."""
+    with contextlib.ExitStack() as stack:
+        for other in others:
+            os.kill(other.pid, signal.SIGSTOP)
+            stack.callback(os.kill, other.pid, signal.SIGCONT)
+        return load(server, workload)
+
+
 def new_valkey(flags: str, sync: str = "everysec") -> Server:
     return RedisServer(flags, "--auto-aof-rewrite-percentage 0", sync=sync, program="valkey-server")
 
@@ -172,10 +184,9 @@ def workload_cells(workload: Workload, options: argparse.Namespace) -> Iterator[
         for server in [stack.enter_context(server) for server in servers]:
             start(server, workload)
         for _ in range(options.rounds):
-            # The clocks are read between rounds, so work that a server defers until another one's turn is counted.
             before = {server: server.cpu_seconds() for server in servers}
             for server in servers:
-                rounds[server].append(load(server, workload))
+                rounds[server].append(load_alone(server, [other for other in servers if other is not server], workload))
             for server in servers:
                 cpu_us[server].append((server.cpu_seconds() - before[server]) / rounds[server][-1].request_count * 1e6)
     for server in servers:
