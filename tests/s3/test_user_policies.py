@@ -2,14 +2,16 @@
 
 import itertools
 import json
+import os
 
 import pytest
 
 from tests.harness import Refused, wait_until
 from tests.harness.buckets import configure, notification, policy, statement
+from tests.harness.confined import HAS_NAMESPACES, Confined
 from tests.harness.features import start_pending_cluster, upgrade
 from tests.harness.s3_requests import error_of, send, send_signed
-from tests.harness.s3_server import SECRET, RootKeyServer
+from tests.harness.s3_server import KEY, SECRET, RootKeyServer
 from tests.harness.versions import ENABLED
 
 DENIED = "AccessDenied"
@@ -189,6 +191,19 @@ def test_the_admin_api_needs_its_actions_and_leaves_other_users_alone(server):
         assert admin(server, "PUT", f"set-user-status?accessKey={name}&status=disabled") == code
         assert admin(server, "PUT", f"set-user-or-group-policy?policyName=readwrite&userOrGroup={name}") == code
     assert admin(server, "PUT", "add-user?accessKey=new", b"x" * 32 + b"\2" + b"x" * 60) == "XMinioAdminConfigBadJSON"
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+def test_values_spill_for_the_key_of_an_encrypted_request(start_server):
+    group_bytes, root = 96 << 20, {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET}
+    server = start_server("--partitions 4", kind=Confined, group_bytes=group_bytes, s3=True, env=root)
+    with server.connect() as client:
+        for number in range(2000):
+            assert client.call("SET", number, os.urandom(1 << 16)) == b"OK"
+    # The byte after the salt selects Argon2.
+    assert admin(server, "PUT", "add-user?accessKey=new", b"x" * 32 + b"\0" + b"x" * 60) == "XMinioAdminConfigBadJSON"
+    assert server.peak_bytes() < group_bytes
 
 
 def test_replace_changes_only_a_key_of_the_same_user(server):

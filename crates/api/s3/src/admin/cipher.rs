@@ -10,6 +10,7 @@
 //! Source: `encrypt.go` of madmin-go, and the channel construction of secure-io.
 
 use argon2::{Argon2, Params, Version};
+use budget::{Charge, Part};
 use ring::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 use std::num::NonZeroU32;
@@ -36,6 +37,10 @@ fn derive_key(secret: &[u8], salt: &[u8], algorithm: u8) -> Option<LessSafeKey> 
     let mut key = [0; 32];
     match algorithm {
         ARGON2_AES | ARGON2_CHACHA => {
+            // If too few values can spill, it is tried anyway. Otherwise no script could set up a small server.
+            let bytes = ARGON2_KIB as usize * 1024;
+            Part::Pages.make_room(bytes);
+            let _memory = Charge::new(Part::Pages, bytes);
             let params = Params::new(ARGON2_KIB, 1, 4, Some(key.len())).expect("the constants are valid");
             let argon2 = Argon2::new(argon2::Algorithm::Argon2id, Version::V0x13, params);
             argon2.hash_password_into(secret, salt, &mut key).ok()?;
