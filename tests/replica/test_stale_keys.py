@@ -1,9 +1,12 @@
 """A replica fetches the keys of a command that it cannot repeat exactly, and reports them as stale meanwhile."""
 
+import os
+
 import pytest
 
 from tests.harness import encode, wait_until
 from tests.harness import rdb_writer as rdb
+from tests.harness.confined import HAS_NAMESPACES, Confined
 from tests.harness.dumping_primary import DumpingPrimary
 from tests.harness.health import findings, wait_for_finding
 from tests.harness.primary import REPLICATION_ID, wait_for_state
@@ -185,6 +188,23 @@ def test_the_first_producer_of_a_stream_gets_the_window_of_the_primary(server, p
     wait_for(server, stale_keys=0, offset=len(commands + later))
     info = server.call("XINFO", "STREAM", "s")
     assert [info[info.index(name) + 1] for name in (b"length", b"idmp-maxsize")] == [count + 2, 777]
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+@pytest.mark.parametrize(("mib", "state"), [(5, "connected"), (48, "failed")])
+def test_a_fetched_stream_is_installed_only_if_it_fits_in_memory(start_server, primary, mib, state):
+    source, group_bytes = start_server(), 128 << 20
+    with source.connect() as client:
+        client.pipeline([("XADD", "s", f"0-{number + 1}", "f", os.urandom(1 << 14)) for number in range(mib << 6)])
+    commands = stream("XADD s IDMP p 1 1-1 f v")
+    primary.offset, primary.values = len(commands), {(0, b"s"): (source.call("DUMP", "s"), -1)}
+    server = start_server("--partitions 4", kind=Confined, group_bytes=group_bytes)
+    follow(server, primary).sendall(commands)
+    wait_until(lambda: server.call("EXISTS", "s") or server.info("replication")["replicaof_state"] == "failed", "an outcome")
+    assert server.peak_bytes() < group_bytes
+    assert server.call("XLEN", "s") == (mib << 6 if state == "connected" else 0)
+    assert ("run REPLICAOF with REPLACE" in wait_for_state(server, state).get("replicaof_error", "")) == (state == "failed")
 
 
 def test_a_fetched_value_of_an_unknown_type_stops_the_link_until_it_is_gone(server, primary):

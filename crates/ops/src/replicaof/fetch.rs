@@ -12,6 +12,7 @@ use super::rewrite::{Rewritten, command};
 use super::stale::Name;
 use base::number::parse_i64;
 use base::slot::slot_of;
+use budget::{Charge, Part};
 use config::redact::without_arguments;
 use env::{Clock, RealClock};
 use std::io::{self, BufRead, BufReader, Read};
@@ -24,6 +25,8 @@ const SMALL_BYTES_MAX: usize = 4 << 20;
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// A larger Bloom filter is installed in chunks, because it may not fit one record.
 const WHOLE_FILTER_BYTES_MAX: usize = 16 << 20;
+/// The installation of a value takes up to this many times the size of its dump.
+const INSTALLATION_FACTOR: usize = 7;
 const CHUNK_BYTES: usize = 1 << 20;
 const LINE_BYTES_MAX: u64 = 4 << 10;
 /// The type byte of a module's value.
@@ -43,7 +46,7 @@ impl From<io::Error> for FetchError {
     }
 }
 
-/// A key, the reply to DUMP, and the expiry time or 0.
+/// A key, the reply to DUMP, and the expiry time or 0. The reply is empty if it is too large to install.
 pub(super) type FetchedKey = (Name, Option<Vec<u8>>, i64);
 
 /// Keys as the primary had them at one offset.
@@ -53,6 +56,8 @@ pub(super) struct Fetched {
     pub values: Vec<FetchedKey>,
     /// How long the fetch took.
     pub time: Duration,
+    /// The memory for their installation.
+    pub memory: Charge,
 }
 
 /// The second connection.
@@ -99,25 +104,29 @@ impl<'f> Fetcher<'f> {
         if parse_i64(&self.line()?) != Some(commands.len() as i64 - 2) {
             return Err(malformed());
         }
-        let (mut values, mut bytes) = (Vec::new(), 0);
+        let (mut values, mut bytes, mut memory) = (Vec::new(), 0, Charge::new(Part::Pages, 0));
+        let mut is_full = false;
         for name in names {
             self.line()?;
-            let is_kept = bytes <= KEPT_BYTES_MAX;
-            let (payload, time) = (self.bulk(is_kept)?, parse_i64(&self.line()?).ok_or_else(malformed)?);
+            let fits = |own_bytes| bytes <= KEPT_BYTES_MAX && claim(&mut memory, bytes, own_bytes);
+            let payload = if is_full { self.bulk(|_| false)? } else { self.bulk(fits)? };
+            let time = parse_i64(&self.line()?).ok_or_else(malformed)?;
+            // A later value is fetched again, because it may fit alone.
+            is_full |= !values.is_empty() && payload.as_ref().is_some_and(Vec::is_empty);
             let base_ms = if primary.has_expiry_times { 0 } else { RealClock::new().wall_ms().0 };
             bytes += payload.as_ref().map_or(0, Vec::len);
-            values.extend(is_kept.then(|| (name.clone(), payload, if time < 0 { 0 } else { base_ms + time })));
+            values.extend((!is_full).then(|| (name.clone(), payload, if time < 0 { 0 } else { base_ms + time })));
         }
         self.key_count =
             if bytes <= SMALL_BYTES_MAX { KEY_COUNT_MAX.min(2 * self.key_count) } else { values.len().div_ceil(2) };
-        let info = self.bulk(true)?.unwrap_or_default();
+        let info = self.bulk(|_| true)?.unwrap_or_default();
         let info = String::from_utf8_lossy(&info);
         let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         if field("master_replid") != Some(id) {
             return Err(FetchError::Transient("the primary has another replication ID".to_owned()));
         }
         let offset = field("master_repl_offset").and_then(|digits| digits.parse().ok()).ok_or_else(malformed)?;
-        Ok(Fetched { offset, values, time: begun.elapsed() })
+        Ok(Fetched { offset, values, time: begun.elapsed(), memory })
     }
 
     /// The next line without its first byte, unless it is an error.
@@ -134,11 +143,11 @@ impl<'f> Fetcher<'f> {
         }
     }
 
-    /// The next string, or `None` for null. It is empty unless it `is_kept`.
-    fn bulk(&mut self, is_kept: bool) -> Result<Option<Vec<u8>>, FetchError> {
+    /// The next string, or `None` for null. It is empty unless `fits` accepts its size.
+    fn bulk(&mut self, fits: impl FnOnce(usize) -> bool) -> Result<Option<Vec<u8>>, FetchError> {
         let Ok(bytes) = u64::try_from(parse_i64(&self.line()?).ok_or_else(malformed)?) else { return Ok(None) };
         let (mut string, mut rest) = (Vec::new(), self.reader.by_ref().take(bytes));
-        if is_kept && bytes <= rdb::VALUE_BYTES_MAX as u64 {
+        if bytes <= rdb::VALUE_BYTES_MAX as u64 && fits(bytes as usize) {
             rest.read_to_end(&mut string)?;
         }
         io::copy(&mut rest, &mut io::sink())?;
@@ -146,10 +155,27 @@ impl<'f> Fetcher<'f> {
     }
 }
 
+/// Counts the memory for installing a dump of `bytes` after earlier ones, and spills values for it. Returns whether it fits.
+fn claim(memory: &mut Charge, earlier_bytes: usize, bytes: usize) -> bool {
+    let is_small = earlier_bytes + bytes <= SMALL_BYTES_MAX;
+    let needed_bytes = INSTALLATION_FACTOR * bytes;
+    let fits = is_small || needed_bytes <= Part::Pages.free_bytes() || Part::Pages.make_room(needed_bytes);
+    if fits {
+        memory.set(memory.bytes() + needed_bytes);
+    }
+    fits
+}
+
 /// The transactions that give a key its fetched value.
 pub(super) fn installation(name: &Name, payload: Option<Vec<u8>>, expires: i64) -> Result<Vec<Rewritten>, Stop> {
     let (db, key, time) = (name.db(), name.key(), expires.to_string());
     let Some(payload) = payload else { return Ok(vec![(db, vec![command(&[b"DEL", key])])]) };
+    if payload.is_empty() {
+        return Err(Stop::Failed(format!(
+            "the key {name} cannot be stored: it exceeds 1 GiB, or the memory that a fetch can get. A full sync can load larger \
+             values: run REPLICAOF with REPLACE"
+        )));
+    }
     match (payload.first() == Some(&MODULE_TYPE)).then(|| rdb::decode_dump(&payload)) {
         Some(Err(_)) => Err(Stop::Failed(format!(
             "the key {name} cannot be stored: Larder lacks its type, or it is too large. Delete it on the primary, and \

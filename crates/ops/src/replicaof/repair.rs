@@ -2,7 +2,7 @@
 //!
 //! Invariant: at most one fetch waits for its offset, and it has the oldest marks.
 
-use super::fetch::{FetchError, Fetched, FetchedKey, Fetcher};
+use super::fetch::{FetchError, Fetched, Fetcher};
 use super::link::{PrimaryConnection, Stop};
 use super::stale::Marks;
 use std::time::{Duration, Instant};
@@ -109,12 +109,12 @@ impl<'r> Repair<'r> {
     }
 
     /// Takes the values that belong at `offset`.
-    pub(super) fn take_values(&mut self, offset: u64) -> Result<Vec<FetchedKey>, Stop> {
+    pub(super) fn take_values(&mut self, offset: u64) -> Result<Option<Fetched>, Stop> {
         match self.fetched.take_if(|fetched| fetched.offset <= offset) {
             Some(fetched) if fetched.offset < offset => {
                 Err(Stop::Broken(format!("the primary's offset {} is not between two commands", fetched.offset)))
             }
-            fetched => Ok(fetched.map_or_else(Vec::new, |fetched| fetched.values)),
+            fetched => Ok(fetched),
         }
     }
 

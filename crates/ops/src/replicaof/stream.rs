@@ -10,7 +10,7 @@
 
 use super::batch::{Batch, Boundary, Refusal, Step, defines_index, refused};
 use super::connection::Connection;
-use super::fetch::installation;
+use super::fetch::{Fetched, installation};
 use super::link::{POLL_INTERVAL, PrimaryConnection, Stop};
 use super::plan::{Run, Target, divide, join_first};
 use super::repair::Repair;
@@ -349,7 +349,9 @@ impl<'a> Applier<'a> {
 
     /// Installs the fetched values, if the stream has been applied up to their offset.
     fn install(&mut self) -> Result<(), Stop> {
-        let values = self.repair.take_values(self.applied.offset)?;
+        let Some(Fetched { values, memory: _memory, .. }) = self.repair.take_values(self.applied.offset)? else {
+            return Ok(());
+        };
         let (count, mut transactions) = (values.len(), Vec::<Rewritten>::new());
         for (name, payload, expires) in values {
             match (&mut installation(&name, payload, expires)?[..], transactions.last_mut()) {
