@@ -9,6 +9,7 @@ from tests.amqp.support import DLK, DLX, drain, get
 from tests.harness import Refused, run_larder, wait_until
 from tests.harness.broker import Broker
 from tests.harness.features import clear_features, upgrade, wait_until_upgraded
+from tests.harness.files import contents
 
 MIB = 1 << 20
 BODY = random.Random(1).randbytes(2 * MIB)
@@ -46,7 +47,7 @@ def wait_for_copies(server, count):
 
 def journal_bytes(server):
     """Segments are preallocated with zeros."""
-    return sum(len(path.read_bytes().rstrip(b"\0")) for path in (server.dir / "journal").glob("*.seg"))
+    return sum(len(segment.rstrip(b"\0")) for segment in contents(server.dir, "journal/*.seg").values())
 
 
 @pytest.mark.long

@@ -6,6 +6,7 @@ import random
 import pytest
 
 from tests.harness import Refused, Server, wait_until
+from tests.harness.files import sizes
 from tests.harness.resp import encode
 from tests.harness.shards import detach, stabilize
 
@@ -65,7 +66,7 @@ def test_a_large_body_takes_no_room_in_the_journal(start_server):
     server = start_server("--segment-bytes 1mb")
     assert server.call("BLOB", "CREATE", "box") == b"OK"
     assert isinstance(server.call("BLOB", "PUT", "box", "a", BODY), bytes)
-    assert 0 < sum(path.stat().st_size for path in server.dir.glob("journal/*.seg")) < len(BODY)
+    assert 0 < sum(sizes(server.dir, "journal/*.seg").values()) < len(BODY)
 
 
 def test_no_file_is_left_of_a_put_that_does_not_commit(server, client):

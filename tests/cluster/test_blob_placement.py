@@ -12,6 +12,7 @@ import pytest
 from tests.harness import Server, run_larder, wait_until
 from tests.harness.catalog import change
 from tests.harness.features import clear_features, upgrade
+from tests.harness.files import undisturbed
 from tests.harness.placement import (
     BUCKET,
     body_of,
@@ -187,7 +188,8 @@ def test_a_copy_shares_the_files_of_its_source(start_cluster):
         assert request(cluster.follower(), "PUT", f"/{name}.copy", b"", larder_copy_from=f"box/{name}")[0] == 204
     wait_for_copies(cluster, 24)
     # A member that is slow to answer gets its copy later, as a file of its own.
-    assert statistics.median(path.stat().st_nlink for node in cluster.nodes for path in node.blob_files()) == 2
+    link_counts = undisturbed(lambda: [path.stat().st_nlink for node in cluster.nodes for path in node.blob_files()])
+    assert statistics.median(link_counts) == 2
     for name in NAMES[:12]:
         assert request(cluster.leader(), "DELETE", f"/{name}")[0] == 204
     wait_for_copies(cluster, 12)

@@ -9,6 +9,7 @@ import pytest
 
 from tests.harness import Connection, Server, run_larder, wait_until
 from tests.harness.catalog import accepts, change
+from tests.harness.files import contents
 from tests.harness.server import ServerDied
 
 
@@ -218,7 +219,7 @@ def test_a_restored_backup_has_the_users_and_only_the_owner_reads_them(start_ser
         with Server() as restored:
             run_larder("restore", tmp_path / "backups", "--data-dir", restored.dir, check=True)
             for root in (server.dir, tmp_path / "backups", restored.dir):
-                files = [path for path in root.rglob("*") if path.is_file() and b"user/joe" in path.read_bytes()]
+                files = [path for path, content in contents(root, "**/*").items() if b"user/joe" in content]
                 assert {stat.S_IMODE(path.stat().st_mode) & 0o077 for path in files} == {0}
             restored.start()
             assert accepts(restored, "joe", "pw")

@@ -2,11 +2,11 @@
 
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from tests.harness import wait_until
+from tests.harness.files import of_threads
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")]
 
@@ -20,12 +20,12 @@ def test_level_all_waits_for_the_disk_of_the_leader(start_cluster):
         return leader.call("LEVEL", "ALL", "SET", "key", 1)
 
     def is_traced():
-        return all("TracerPid:\t0" not in path.read_text() for path in Path(f"/proc/{leader.pid}/task").glob("*/status"))
+        return all("TracerPid:\t0" not in status for status in of_threads(leader.pid, "status"))
 
     wait_until(lambda: write() == b"OK", "all members have it")
     with subprocess.Popen([*STALL_SYNCS.split(), str(leader.pid)]) as tracer:
         try:
-            wait_until(is_traced, "all threads are traced", ignore=OSError)
+            wait_until(is_traced, "all threads are traced")
             assert str(write()).startswith("NOREPLICAS")
         finally:
             tracer.kill()

@@ -18,6 +18,7 @@ from tests.harness.damage import (
     wait_until_repaired,
 )
 from tests.harness.faults import flip_bit
+from tests.harness.files import contents
 from tests.harness.health import findings, wait_for_finding
 from tests.harness.paths import LARDER
 from tests.harness.releases import RELEASE_EEDA40F, needs_eeda40f
@@ -144,8 +145,7 @@ def test_pending_entries_and_filters_are_repaired(start_cluster):
     spill(leader)
     assert leader.call("SAVE") == b"OK"
     # This hits every page.
-    for segment in sorted(leader.dir.glob("journal/*.seg")):
-        data = segment.read_bytes()
+    for segment, data in contents(leader.dir, "journal/*.seg").items():
         for offset in range(100, len(data.rstrip(b"\0")) - 100, 2000):
             flip_bit(segment, offset)
     scrub(leader)

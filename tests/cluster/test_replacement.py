@@ -10,6 +10,7 @@ import pytest
 from tests.harness import Cluster, Node, run_larder, wait_until
 from tests.harness.damage import FINDABLE, compact, content, damage, marker, spill, wait_until_repaired
 from tests.harness.faults import copy_directory, flip_bit, flip_bit_in, restore_directory, wipe
+from tests.harness.files import undisturbed
 from tests.harness.replicated_values import Item, check, stall, write_and_apply
 
 pytestmark = [pytest.mark.long, pytest.mark.elections]
@@ -60,7 +61,7 @@ def test_a_wiped_node_replaces_its_member(start_cluster, peers, role):
     wipe(node)
     node.spawn()
     check_replaced(cluster, node, number)
-    assert [path.read_bytes()[: len(BLOB)] for path in node.blob_files()] == [BLOB]
+    assert undisturbed(lambda: [path.read_bytes()[: len(BLOB)] for path in node.blob_files()]) == [BLOB]
 
 
 def test_two_wiped_nodes_form_no_cluster_and_join_the_rescued_survivor(start_cluster):
@@ -350,7 +351,7 @@ def test_a_damaged_member_stays_while_the_others_need_its_vote_and_its_blob_file
     number = cluster.member_id(node)
     absent.start()
     check_replaced(cluster, node, number)
-    assert sum(path.stat().st_size > len(BLOB) for path in absent.blob_files()) == len(names) + 1
+    assert undisturbed(lambda: sum(path.stat().st_size > len(BLOB) for path in absent.blob_files())) == len(names) + 1
 
 
 def test_a_node_that_cannot_get_a_copy_asks_less_and_less_often(start_cluster):

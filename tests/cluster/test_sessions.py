@@ -13,6 +13,7 @@ import pytest
 
 from tests.harness import Background, Cluster, Connection, Node, encode, tenants, wait_until
 from tests.harness.confined import HAS_NAMESPACES, memory_parts, peak_bytes
+from tests.harness.files import contents
 from tests.harness.resp import Closed
 from tests.harness.shards import detach, node_of, spread, stabilize, wait_until_settled
 
@@ -316,8 +317,7 @@ def test_a_deposed_leader_repeats_what_was_not_committed(start_cluster):
         await_journaled(marker)
 
     def await_journaled(marker: bytes) -> None:
-        files = former.dir / "journal"
-        wait_until(lambda: any(marker in path.read_bytes() for path in files.iterdir()), "the leader has written it")
+        wait_until(lambda: marker in b"".join(contents(former.dir, "journal/*").values()), "the leader has written it")
 
     assert other.call("SET", "read", "old") == b"OK"
     assert other.call("ACL", "SETUSER", "limited", "on", ">pw", "~own", "+@all") == b"OK"

@@ -17,6 +17,7 @@ from tests.harness import gearman, run_larder, wait_until
 from tests.harness.catalog import accepts, change
 from tests.harness.cluster import Cluster
 from tests.harness.features import start_pending_cluster, upgrade, with_checksum
+from tests.harness.files import contents
 from tests.harness.http import Http
 from tests.harness.placement import check_readable, holders, report, upload, wait_for_copies, wait_for_report
 from tests.harness.s3_server import KEY, SECRET
@@ -85,7 +86,7 @@ def test_three_of_six_nodes_have_the_keys_and_all_serve_every_protocol(start_clu
     use_every_protocol(cluster)
     for node in set(cluster.nodes) - voters:
         assert not any(name.startswith("db") for name in node.info("keyspace"))
-        assert not any(b"from-" in path.read_bytes() for path in node.dir.glob("journal/*"))
+        assert not any(b"from-" in segment for segment in contents(node.dir, "journal/*").values())
         wait_until(lambda node=node: Http(node.admin_port).request("GET", "/health/ready").status == 200, "it is ready")
     assert cluster.leader().info("replication")["connected_slaves"] == "2"
     assert len(re.findall(r"^\d +storage +\w+ +\S+ +-$", cluster.nodes[0].cli("status").stdout, re.MULTILINE)) == 3

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 
 from tests.crash.paged_rounds import run_tool, step
 from tests.harness import Cluster, Server
+from tests.harness.files import sizes
 from tests.harness.modules import argument_parser
 from tests.operations.backups import backups_in
 
@@ -84,7 +85,7 @@ def load_and_restart(server: Server, count: int, limit_bytes: int) -> None:
         print(f"first reply after {time.monotonic() - begun:.2f} s")
         check(server, count)
     filter_bytes = int(server.info("memory")["larder_key_filter_memory"])
-    disk_bytes = sum(path.stat().st_size for path in server.dir.rglob("*") if path.is_file())
+    disk_bytes = sum(sizes(server.dir, "**/*").values())
     print(f"{filter_bytes / count:.2f} bytes of filters and {disk_bytes / count:.0f} bytes of disk for each key")
 
 

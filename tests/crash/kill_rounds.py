@@ -29,6 +29,7 @@ import time
 from tests.crash.audit import PLANTS, PLANTS_BY_KIND, Shared, audit
 from tests.crash.writer import Writer
 from tests.harness import SYNC_MODES, Background, RedisServer, Server, ServerDied, wait_until
+from tests.harness.files import allocated_bytes
 from tests.harness.modules import argument_parser
 
 ROUND_S_MIN, ROUND_S_MAX = 0.02, 1.0
@@ -112,7 +113,7 @@ def run_rounds(options) -> int:
             restart_s_max = max(restart_s_max, restart_s)
             print(
                 f"round {index:3} {server.sync:8} {how:10} acknowledged {acked:6} in flight {flying:4} "
-                f"reopened in {restart_s:5.2f} s, {disk_bytes(server) >> 20:4} MiB {' '.join(server.flags)}",
+                f"reopened in {restart_s:5.2f} s, {allocated_bytes(server.dir) >> 20:4} MiB {' '.join(server.flags)}",
                 flush=True,
             )
             if problems:
@@ -126,11 +127,6 @@ def run_rounds(options) -> int:
         f"slowest reopening {restart_s_max:.2f} s; {time.monotonic() - begun:.0f} s in all"
     )
     return 0
-
-
-def disk_bytes(server) -> int:
-    """Bytes of all files in the data directory, as `du` counts them."""
-    return sum(path.stat().st_blocks * 512 for path in server.dir.rglob("*") if path.is_file())
 
 
 def report(problems):

@@ -25,6 +25,7 @@ from tests.harness.amqp import (
     method,
 )
 from tests.harness.disk import Disk, run
+from tests.harness.files import sizes, undisturbed
 from tests.harness.health import QUIET_DISK, findings
 from tests.harness.releases import OLD, needs_old_release
 from tests.harness.shards import groups, key_in, shards_of, spread
@@ -367,7 +368,7 @@ def test_any_script_runs_on_a_full_disk_while_the_journal_has_much_room(start_se
         def has_begun_a_full_size_segment():
             # Segments grow. Their sizes depend on how much was written when each was allocated.
             assert client.call("SET", f"early:{client.call('DBSIZE')}", LARGE) == b"OK"
-            return [path.stat().st_size for path in server.dir.glob("journal/*.seg")].count(16 << 20) == 2
+            return list(sizes(server.dir, "journal/*.seg").values()).count(16 << 20) == 2
 
         wait_until(has_begun_a_full_size_segment)
         server.disk.fill()
@@ -423,7 +424,7 @@ def fill_followers(cluster, leader, key="small"):
 
 
 def has_spare_segment(node):
-    return max(node.dir.glob("journal/*.seg")).read_bytes()[64:] == bytes((1 << 20) - 64)
+    return undisturbed(lambda: max(node.dir.glob("journal/*.seg")).read_bytes())[64:] == bytes((1 << 20) - 64)
 
 
 def use_up_room(cluster, leader, write):

@@ -6,6 +6,7 @@ import pytest
 
 from tests.crash.test_disk_faults import DISK_BYTES, FLAGS, RESUME_SECONDS, fill_followers, leave_free, needs_disk
 from tests.harness import wait_until
+from tests.harness.files import undisturbed
 from tests.harness.resp import encode
 from tests.harness.shards import key_in, node_of, shards_of, spread, stabilize
 from tests.shards.test_abandoned import is_dropped, replies_of, send_and_close
@@ -30,7 +31,7 @@ class Shards:
 
     def has_spare_segment(self, node):
         (journal,) = node.dir.glob(f"shards/*{self.second['shard']}/journal")
-        return max(journal.glob("*.seg")).read_bytes()[64:] == bytes((1 << 20) - 64)
+        return undisturbed(lambda: max(journal.glob("*.seg")).read_bytes())[64:] == bytes((1 << 20) - 64)
 
     def keys(self, prefix="key"):
         return key_in(self.first, prefix), key_in(self.second, prefix)

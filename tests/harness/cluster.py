@@ -18,6 +18,7 @@ from typing import Any, Self
 
 from tests.harness.catalog import change
 from tests.harness.disk import DISK_BYTES, Disk
+from tests.harness.files import of_threads
 from tests.harness.http import Http
 from tests.harness.network import Network, in_namespace
 from tests.harness.server import Server, ServerDied, run_larder
@@ -88,12 +89,11 @@ class Node(Server):
         if self.process:
             self.process.send_signal(signal.SIGSTOP)
             self.is_paused = True
-            wait_until(self._is_suspended, "the process has stopped", ignore=OSError)
+            wait_until(self._is_suspended, "the process has stopped")
 
     def _is_suspended(self) -> bool:
         """The other threads run on until the one that gets the signal is scheduled. One that waits for a disk stops later."""
-        threads = Path(f"/proc/{self._running().pid}/task").glob("*/stat")
-        return not any(stat.read_text().rpartition(") ")[2][0] in "RS" for stat in threads)
+        return not any(stat.rpartition(") ")[2][0] in "RS" for stat in of_threads(self._running().pid, "stat"))
 
     def resume(self) -> None:
         """Undoes `pause`."""

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from tests.harness.files import find, open_files
 from tests.harness.paths import LARDER
 from tests.harness.resp import Connection
 from tests.harness.server import Server
@@ -32,7 +33,7 @@ def wait_for_end(*pids: int) -> None:
 def disk_bytes(home: str, pid: int | None = None) -> int:
     """Returns the space that a directory takes, with the files without names that this process has open there."""
     files = {}
-    for path in [*Path(home).rglob("*"), *(Path(f"/proc/{pid}/fd").iterdir() if pid else ())]:
+    for path in [*find(Path(home), "**/*"), *(open_files(pid) if pid else ())]:
         with contextlib.suppress(FileNotFoundError):
             if not path.is_symlink() or os.readlink(path).startswith(home):
                 found = path.stat()

@@ -5,6 +5,7 @@ import shutil
 from pathlib import Path
 
 from tests.harness.cluster import Cluster, Node
+from tests.harness.files import contents, copy_tree
 from tests.harness.ports import free_port
 
 SEGMENT_HEADER_BYTES = 64
@@ -21,14 +22,7 @@ def copy_directory(node: Node, target: Path) -> Path:
     node.pause()
     try:
         # The process may finish one more system call after SIGSTOP was sent.
-        for attempts_left in (2, 1, 0):
-            shutil.rmtree(target, ignore_errors=True)
-            try:
-                return shutil.copytree(node.dir, target)
-            except shutil.Error:
-                if not attempts_left:
-                    raise
-        raise AssertionError("unreachable")
+        return copy_tree(node.dir, target)
     finally:
         node.resume()
 
@@ -50,8 +44,8 @@ def flip_bit(path: Path, offset: int) -> None:
 
 def flip_bit_in(node: Node, needle: bytes) -> None:
     """Damages the last record of the journal that contains `needle`."""
-    for segment in sorted((node.dir / "journal").glob("*.seg"), reverse=True):
-        if (offset := segment.read_bytes().rfind(needle)) >= 0:
+    for segment, content in reversed(contents(node.dir, "journal/*.seg").items()):
+        if (offset := content.rfind(needle)) >= 0:
             return flip_bit(segment, offset)
     raise AssertionError(f"the journal does not contain {needle!r}")
 

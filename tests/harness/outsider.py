@@ -44,10 +44,10 @@ class Outsider:
     def processes(self) -> list[int]:
         """Returns the running processes of the programs in `home`."""
         found = []
-        for link in Path("/proc").glob("[0-9]*/exe"):
+        for process in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):
-                if link.readlink().is_relative_to(self.home):
-                    found.append(int(link.parent.name))
+                if (process / "exe").readlink().is_relative_to(self.home):
+                    found.append(int(process.name))
         return found
 
     def python(self) -> str:

@@ -32,9 +32,9 @@ class Processes:
     def stats(self) -> list[list[str]]:
         """Returns the fields of /proc/PID/stat for each process, starting with the state."""
         found = []
-        for path in pathlib.Path("/proc").glob("[0-9]*/stat"):
+        for process in pathlib.Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):
-                fields = path.read_text().rpartition(")")[2].split()
+                fields = (process / "stat").read_text().rpartition(")")[2].split()
                 if int(fields[3]) == self.session:
                     found.append(fields)
         return found

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from tests.harness import logs
+from tests.harness.files import find
 from tests.harness.http import Http
 from tests.harness.paths import LARDER
 from tests.harness.ports import free_port
@@ -201,7 +202,7 @@ class Server:
 
     def blob_files(self) -> list[Path]:
         """Returns the files of the blob store."""
-        return [path for path in (self.dir / "blobs").rglob("*") if path.is_file() and path.name != "PLACED"]
+        return [path for path in find(self.dir, "blobs/**/*") if path.is_file() and path.name != "PLACED"]
 
     def rss_bytes(self, kind: str = "VmRSS") -> int:
         """Returns the resident memory of the process. The kind `RssAnon` excludes the program's code."""

@@ -7,10 +7,10 @@ import contextlib
 import statistics
 import struct
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 from tests.harness.amqp import DELIVER, QOS, QOS_OK, Wire, long, message, method, short
 from tests.harness.broker import Broker
+from tests.harness.files import contents, of_threads
 from tests.harness.modules import argument_parser
 
 BIND, ACK = (50, 20), (60, 80)
@@ -39,7 +39,7 @@ def synchronize(wire: Wire) -> None:
 
 def cpu_us(broker: Broker) -> float:
     """Returns the server's CPU time. Unlike /proc/PID/stat, schedstat is not rounded to clock ticks."""
-    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{broker.pid}/task").glob("*/schedstat")) / 1e3
+    return sum(int(line.split()[0]) for line in of_threads(broker.pid, "schedstat")) / 1e3
 
 
 def median_us(broker: Broker, wire: Wire, work: Callable[[], object], count: int, rounds: int) -> float:
@@ -89,7 +89,7 @@ def delivery_us(consumers: int, rounds: int, *, one_queue: bool = False, global_
 
 def stored_bytes(broker: Broker) -> tuple[int, int, int]:
     """Returns the bytes of the data in memory, of the process, and of the journal without its preallocated zeros."""
-    journal = sum(len(path.read_bytes().rstrip(b"\0")) for path in (broker.dir / "journal").glob("*.seg"))
+    journal = sum(len(segment.rstrip(b"\0")) for segment in contents(broker.dir, "journal/*.seg").values())
     return int(broker.info("memory")["used_memory_dataset"]), broker.rss_bytes("RssAnon"), journal
 
 

@@ -19,6 +19,7 @@ import time
 from collections.abc import Iterator
 
 from tests.harness import Http, Server, free_port
+from tests.harness.files import sizes
 from tests.harness.modules import argument_parser
 from tests.measure.tail_latency import paced_tail_ms, tail_ms
 
@@ -83,7 +84,7 @@ def others_during_uploads() -> str:
                 with uploads(port, home) as curl:
                     shown.append(tails(server))
                     assert curl.poll() is None, "the uploads were over too early"
-                    arrived = sum(path.stat().st_size for path in files.rglob("*") if path.is_file())
+                    arrived = sum(sizes(files, "**/*").values())
                     assert arrived, f"nothing arrived at {files}"
         return (
             f"p99.9 quiet: {shown[0]}; during uploads to nginx: {shown[1]}; during uploads: {shown[2]}; "

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.harness import Cluster, Node, wait_until
+from tests.harness.files import undisturbed
 from tests.harness.modules import argument_parser
 from tests.harness.placement import BODY_BYTES, holders, report, request, upload
 
@@ -89,7 +90,7 @@ def measure_growth(blob_count: int, quiet_seconds: float, flags: str) -> None:
 
         moved = sum(len(nodes - before[file]) for file, nodes in holders(cluster.nodes).items())
         share = COPIES * blob_count / len(cluster.nodes)
-        stored = [sum(path.stat().st_size for path in node.blob_files()) for node in cluster.nodes]
+        stored = undisturbed(lambda: [sum(path.stat().st_size for path in node.blob_files()) for node in cluster.nodes])
         print(f"six nodes, {blob_count:,} blobs of {BODY_BYTES >> 10} KiB")
         print(f"  bytes of blob files / uploaded bytes: {sum(stored) / (blob_count * BODY_BYTES):.3f}")
         print(f"  fullest node / mean: {max(stored) / statistics.mean(stored):.3f}")

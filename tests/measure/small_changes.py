@@ -8,7 +8,6 @@ All data is random, so that it does not compress.
 Exit status 1 if a target is missed.
 """
 
-import contextlib
 import itertools
 import random
 import sys
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.harness import Refused, Server
+from tests.harness.files import allocated_bytes
 from tests.harness.modules import argument_parser
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -84,15 +84,6 @@ def written_bytes(server: Server) -> int:
     return int(counters["write_bytes"])
 
 
-def disk_bytes(server: Server) -> int:
-    """Returns the space that the data directory takes."""
-    total = 0
-    for path in server.dir.rglob("*"):
-        with contextlib.suppress(FileNotFoundError):
-            total += path.stat().st_blocks * 512
-    return total
-
-
 def send(server: Server, commands: Iterable[Command], batch: int) -> None:
     """Sends the commands in pipelines."""
     remaining: Iterator[Command] = iter(commands)
@@ -118,7 +109,7 @@ def measure(server: Server, load: Load) -> tuple[int, int]:
         send(server, load.fill(random.Random(1)), load.batch)
         before = settle(server)
         send(server, load.change(random.Random(2)), load.batch)
-        return settle(server) - before, disk_bytes(server)
+        return settle(server) - before, allocated_bytes(server.dir)
 
 
 def main() -> int:

@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from tests.harness import run_larder, wait_until
+from tests.harness.files import contents, find
 from tests.harness.s3_server import KEY, SECRET, S3Server
 from tests.harness.shards import detach, shards_of
 from tests.operations.backups import DATA_CORRUPT, SMALL, VALUE, backups_in, restore, take_backup, write_keys
@@ -65,12 +66,12 @@ def histories(source, env=None):
 
 
 def chains(target):
-    return sorted(path.parent.name for path in target.glob("log/*/TIP"))
+    return sorted(path.parent.name for path in find(target, "log/*/TIP"))
 
 
 def shard_chains(target):
     """Returns the chains of the shards that are in a backup. That of a new shard begins earlier."""
-    return [tip for tip in target.glob("log/shards/*/*/TIP") if any(target.glob(f"2*Z/shards/{tip.parents[1].name}"))]
+    return [tip for tip in find(target, "log/shards/*/*/TIP") if any(find(target, f"2*Z/shards/{tip.parents[1].name}"))]
 
 
 def run_side_by_side(original, twin, kind, db=0):
@@ -298,7 +299,7 @@ def test_the_oldest_backup_is_compared_with_the_archive_or_restore_says_so(start
     (first,) = backups_in(target)
 
     def chunks_with(value):
-        return [chunk for chunk in target.glob("log/*/*.log") if value in chunk.read_bytes()]
+        return [chunk for chunk, content in contents(target, "log/*/*.log").items() if value in content]
 
     for value in ("early", "last"):
         push(node, value)
@@ -402,7 +403,7 @@ def test_a_recovery_stops_before_a_cluster_and_its_snapshot_have_archived_differ
     push(twin, "snapshot", 2)
 
     def has_archived():
-        return any(b"snapshot" in chunk.read_bytes() for chunk in target.glob("log/shards/0002/*/*.log"))
+        return any(b"snapshot" in chunk for chunk in contents(target, "log/shards/0002/*/*.log").values())
 
     wait_until(lambda: has_archived() or len(chains(target)) == 2, "the snapshot archives its write")
     hidden.repair()

@@ -11,6 +11,7 @@ from tests.crash.test_disk_faults import needs_disk
 from tests.harness import RedisServer, Refused, wait_until
 from tests.harness.damage import compact
 from tests.harness.disk import Disk
+from tests.harness.files import contents
 from tests.harness.health import QUIET_DISK, findings
 from tests.harness.primary import follow
 from tests.harness.replicated_values import call_in
@@ -133,7 +134,7 @@ def test_a_member_with_a_damaged_key_file_is_replaced(start_cluster):
 
 
 def key_file_bytes(server):
-    return wait_until(lambda: sum(key_files(server.dir).values()), ignore=FileNotFoundError)
+    return wait_until(lambda: sum(key_files(server.dir).values()))
 
 
 def set_all(server, names, value):
@@ -180,10 +181,7 @@ def test_compact_frees_the_dead_bytes_that_key_files_may_have(start_server):
 
     def stored_count():
         """Compression leaves random bytes as they are."""
-        stored = wait_until(
-            lambda: b"".join(path.read_bytes() for path in server.dir.glob("checkpoints/*.keys")),
-            ignore=FileNotFoundError,
-        )
+        stored = wait_until(lambda: b"".join(contents(server.dir, "checkpoints/*.keys").values()))
         return sum(value[100:132] in stored for value in values)
 
     assert stored_count() > 100

@@ -4,6 +4,7 @@ import pytest
 
 from tests.harness import wait_until
 from tests.harness.damage import compact, content, persistence
+from tests.harness.files import sizes
 from tests.harness.replicated_values import call_in, directory_of, write_to_all
 from tests.harness.shards import detach, stabilize
 
@@ -13,9 +14,7 @@ SEGMENT_BYTES, VALUE_BYTES, COUNT = 1 << 20, 8000, 1500
 
 def disk_bytes(directory):
     """Returns the size of the journal, with its preallocated space, and of the checkpoints."""
-    return sum(
-        path.stat().st_size for pattern in ("journal/*.seg", "checkpoints/*") for path in directory.glob(pattern)
-    )
+    return sum(sum(sizes(directory, pattern).values()) for pattern in ("journal/*.seg", "checkpoints/*"))
 
 
 def sets():
@@ -33,7 +32,7 @@ def delete_two_thirds():
 
 def wait_until_small(directory):
     bytes_max = 1.5 * VALUE_BYTES * COUNT / 3 + 2 * SEGMENT_BYTES
-    wait_until(lambda: disk_bytes(directory) <= bytes_max, "the space is freed", ignore=FileNotFoundError)
+    wait_until(lambda: disk_bytes(directory) <= bytes_max, "the space is freed")
 
 
 def check_values(node, db):
@@ -49,7 +48,6 @@ def test_a_node_with_few_writes_frees_the_space_of_deleted_keys(start_server):
     wait_until(
         lambda: server.call("SET", "heartbeat", 1) == b"OK" and disk_bytes(server.dir) <= bytes_max,
         "the space is freed",
-        ignore=FileNotFoundError,
     )
     assert persistence(server, "journal_merged_bytes") <= 1.1 * VALUE_BYTES * COUNT / 3
     server.restart(kill=True)
@@ -75,13 +73,9 @@ def test_a_checkpoint_shrinks_with_its_keys(start_server):
     # The values of a large MSET are in the checkpoint.
     server.call("MSET", *(word for number in range(8000) for word in (number, content(str(number), 1000))))
     compact(server)
-    assert sum(path.stat().st_size for path in server.dir.glob("checkpoints/*")) > 8_000_000
+    assert sum(sizes(server.dir, "checkpoints/*").values()) > 8_000_000
     server.call("FLUSHALL")
-    wait_until(
-        lambda: sum(path.stat().st_size for path in server.dir.glob("checkpoints/*")) < 100_000,
-        "the checkpoint is written again",
-        ignore=FileNotFoundError,
-    )
+    wait_until(lambda: sum(sizes(server.dir, "checkpoints/*").values()) < 100_000, "the checkpoint is written again")
 
 
 @pytest.mark.long

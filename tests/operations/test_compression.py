@@ -3,6 +3,7 @@
 import pytest
 
 from tests.harness import run_larder
+from tests.harness.files import contents
 from tests.operations.backups import restore, take_backup
 
 
@@ -11,7 +12,7 @@ def value(number):
 
 
 def is_stored_plainly(server, number):
-    return any(value(number) in path.read_bytes() for path in (server.dir / "journal").iterdir())
+    return any(value(number) in segment for segment in contents(server.dir, "journal/*").values())
 
 
 def test_each_codec_can_be_chosen_while_the_server_runs(start_server, tmp_path):

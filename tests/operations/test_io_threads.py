@@ -1,18 +1,15 @@
 """`io-threads` sets the number of worker threads."""
 
-import contextlib
-from pathlib import Path
 
 import pytest
 
 from tests.harness import wait_until
+from tests.harness.files import of_threads
 
 
 def worker_count(server):
     """Also counts the threads for blocking work, which end when they are idle."""
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        return sum(path.read_text().startswith("tokio") for path in Path(f"/proc/{server.pid}/task").glob("*/comm"))
-    return None
+    return sum(name.startswith("tokio") for name in of_threads(server.pid, "comm"))
 
 
 @pytest.mark.parametrize("count", [1, 13])

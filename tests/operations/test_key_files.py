@@ -8,6 +8,7 @@ import pytest
 from tests.harness import run_larder, wait_until
 from tests.harness.damage import persistence, scrub
 from tests.harness.features import start_pending_cluster, upgrade, wait_until_upgraded
+from tests.harness.files import sizes
 from tests.harness.replicated_values import call_in
 from tests.harness.shards import spread
 from tests.operations.backups import DATA_CORRUPT, flip_bit, take_backup
@@ -19,7 +20,7 @@ COUNT = 8000
 
 
 def key_files(directory):
-    return {path.name: path.stat().st_size for path in directory.glob("checkpoints/*.keys")}
+    return {path.name: size for path, size in sizes(directory, "checkpoints/*.keys").items()}
 
 
 def save(server):
@@ -65,7 +66,7 @@ def test_a_checkpoint_after_one_delete_writes_less_than_a_mebibyte(start_server)
         assert server.call("DEL", f"key:{number}") == 1
         save(server)
         new = [size for name, size in key_files(server.dir).items() if name not in before]
-        roots = [path.stat().st_size for path in server.dir.glob("checkpoints/*.ckpt")]
+        roots = list(sizes(server.dir, "checkpoints/*.ckpt").values())
         assert (len(new), sum(new + roots) < 1 << 20) == (1, True)
         server.restart(kill=True)
         assert server.call("DBSIZE") == 99_999 - number

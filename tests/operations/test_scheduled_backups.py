@@ -7,6 +7,7 @@ import pytest
 
 from tests.harness import ServerDied, run_larder, wait_until
 from tests.harness.catalog import change
+from tests.harness.files import find
 from tests.operations.backups import SMALL, backups_in, flip_bit, restore, take_backup, write_keys
 from tests.operations.recovery import (
     EVERY_SECOND,
@@ -48,10 +49,10 @@ def test_retention_keeps_what_the_remaining_backups_need(start_server, start_clu
     def is_removed():
         # An archive keeps its last chunk.
         assert server.call("INCR", "counter")
-        return not list(target.dir.rglob(file)) and not list(target.dir.glob("archive/*/journal/00000001.seg"))
+        return not find(target.dir, f"**/{file}") and not find(target.dir, "archive/*/journal/00000001.seg")
 
     wait_until_replaced(target.dir)
-    wait_until(is_removed, "the deleted blob has left the backups and the archive", ignore=OSError)
+    wait_until(is_removed, "the deleted blob has left the backups and the archive")
     put(server, "new")
     assert server.stop() == 0
     backups = backups_in(target.dir)
@@ -86,7 +87,7 @@ def test_a_kept_backup_outlasts_retention_and_does_not_hold_the_archive(
     write_keys(server, "more", 150)
     between = mark(server)
     wait_for_base(server)
-    early = {*target.dir.glob("archive/*/journal/00000001.seg"), *sorted(target.dir.glob("log/*/*.log"))[:1]}
+    early = {*find(target.dir, "archive/*/journal/00000001.seg"), *find(target.dir, "log/*/*.log")[:1]}
     assert early
     server.flags += ["--backup-schedule", "* * * * * *"]
     server.restart()
@@ -140,7 +141,7 @@ def test_a_lost_blob_file_is_taken_from_the_previous_backup(start_server, target
     put(server, "lost")
     server.restart()
     wait_until_replaced(target.dir)
-    for path in server.dir.rglob(only_blob_file(server)):
+    for path in find(server.dir, f"**/{only_blob_file(server)}"):
         path.unlink()
     wait_until_replaced(target.dir)
     assert server.stop() == 0
@@ -155,7 +156,7 @@ def test_incomplete_backups_do_not_replace_complete_ones(start_server, target, d
     complete = take_backup(server, target.dir)
     put(server, "lost")
     server.restart()
-    damage(next(server.dir.rglob(only_blob_file(server))))
+    damage(find(server.dir, f"**/{only_blob_file(server)}")[0])
     assert run_larder("backup", target.dir, "--port", server.port).returncode == (0 if damage is flip_bit else 10)
     server.flags += ["--backup-schedule", "* * * * * *", "--backup-keep", "2", "--backup-dir", str(target.dir)]
     server.restart()

@@ -7,6 +7,7 @@ import pytest
 
 from tests.harness import Refused, Server, StartServer
 from tests.harness.disk import Disk
+from tests.harness.files import sizes
 
 needs_disk = pytest.mark.skipif(not os.access("/dev/loop-control", os.W_OK), reason="loop devices need root")
 
@@ -18,7 +19,7 @@ def upload(server: Server, name: str, size: int) -> int:
 
 
 def segment_sizes(server: Server) -> list[int]:
-    return [path.stat().st_size for path in sorted(server.dir.glob("journal/*.seg"))]
+    return list(sizes(server.dir, "journal/*.seg").values())
 
 
 def test_segments_begin_small_and_grow(server: Server):

@@ -32,6 +32,7 @@ from tests.harness import ROOT, Cluster, Http, Refused, encode, wait_until
 from tests.harness.catalog import change
 from tests.harness.confined import HAS_NAMESPACES, Confined
 from tests.harness.disk import Disk
+from tests.harness.files import contents
 from tests.harness.health import QUIET_DISK
 from tests.harness.shards import key_in, node_of, shards_of, slot_of, spread, stabilize, wait_until_settled
 
@@ -238,11 +239,10 @@ def overwrite(path, offset, data):
 def damage_value(node, value):
     """Damages each copy of the value in the journals of a node. Returns their files and offsets."""
     damaged = []
-    for path in node.dir.rglob("*.seg"):
-        with contextlib.suppress(FileNotFoundError):
-            for found in re.finditer(re.escape(value[100:200]), path.read_bytes()):
-                overwrite(path, found.start(), bytes(100))
-                damaged.append((path, found.start()))
+    for path, content in contents(node.dir, "**/*.seg").items():
+        for found in re.finditer(re.escape(value[100:200]), content):
+            overwrite(path, found.start(), bytes(100))
+            damaged.append((path, found.start()))
     return damaged
 
 

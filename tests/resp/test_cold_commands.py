@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness import Refused, wait_until
+from tests.harness.files import contents
 from tests.harness.redis8 import valkey
 from tests.harness.server import RedisServer, ServerDied
 from tests.resp.cold_commands import ANY_TYPE, TYPES, WITHOUT_EXAMPLE
@@ -158,9 +159,9 @@ def test_no_command_stops_the_process_at_a_damaged_page(start_server, name):
     server = load(start_server(f"--maxmemory {LIMIT_BYTES} --compression none"), kind)
     assert server.call("SAVE") == b"OK"
     server.restart()
-    for path in (server.dir / "journal").iterdir():
-        with path.open("r+b") as segment:
-            for found in re.finditer(rb"0000\d\d\d[05]\d:", segment.read()):
+    for path, content in contents(server.dir, "journal/*").items():
+        for found in re.finditer(rb"0000\d\d\d[05]\d:", content):
+            with path.open("r+b") as segment:
                 segment.seek(found.start())
                 segment.write(b"damage")
     refused_count = 0

@@ -5,6 +5,7 @@ import socket
 import pytest
 
 from tests.harness import Refused, wait_until
+from tests.harness.files import contents
 from tests.harness.health import wait_for_finding
 from tests.harness.resp import encode
 
@@ -78,10 +79,10 @@ def test_a_whole_collection_is_returned_with_every_element(start_server, kind):
 
 def damage(server, number):
     """Damages every copy of an element."""
-    for path in (server.dir / "journal").iterdir():
-        with path.open("r+b") as segment:
-            content, offset = segment.read(), -1
-            while (offset := content.find(element(number)[:20], offset + 1)) >= 0:
+    for path, content in contents(server.dir, "journal/*").items():
+        offset = -1
+        while (offset := content.find(element(number)[:20], offset + 1)) >= 0:
+            with path.open("r+b") as segment:
                 segment.seek(offset)
                 segment.write(b"damage")
 

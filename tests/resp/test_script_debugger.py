@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from tests.harness import Closed, Connection, RedisServer, Refused, Server, StartServer, encode, wait_until
+from tests.harness.files import of_threads
 
 CLIENT_SECONDS_MAX = 60
 # Long enough for a command that is not held back, on a busy machine.
@@ -470,9 +471,7 @@ def test_client_disconnects_during_a_session(server):
     assert b"timeout reached" in session.call("c")[0]
     session.call("p", "n")
     session.connection.socket.close()
-    threads = pathlib.Path(f"/proc/{server.pid}/task")
-    names = lambda: [name.read_text().strip() for name in threads.glob("*/comm")]
-    wait_until(lambda: "debugged" not in names(), "the threads of the sessions exit")
+    wait_until(lambda: "debugged\n" not in of_threads(server.pid, "comm"), "the threads of the sessions exit")
     assert command(port, "get", "k1") == b"to the end"
     # The SYNC session starts last, because it blocks all other clients.
     others = [Session(port, "yes", "return 1") for _ in range(3)]

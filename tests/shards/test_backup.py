@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness import Cluster, Server, ServerDied, run_larder, wait_until
+from tests.harness.files import copy_tree
 from tests.harness.placement import check_readable, upload
 from tests.harness.s3_server import KEY, SECRET, S3Server
 from tests.harness.shards import (
@@ -243,7 +244,7 @@ def test_a_backup_follows_a_split_and_replaces_the_start_of_the_new_archive(shar
     wait_until(lambda: set(archive.glob("2*Z")) - earlier, "a backup follows")
     wait_for_base(sharded.leader())
     wait_until_archived(sharded.leader())
-    copy = shutil.copytree(archive, tmp_path / "log", ignore=unfinished)
+    copy = copy_tree(archive, tmp_path / "log", ignore=unfinished)
     # An earlier release writes no such notes.
     for note in copy.glob("log/shards/*/*/*.origin"):
         note.unlink()
@@ -305,7 +306,7 @@ def test_a_storage_member_backs_up_every_shard_and_the_blobs(start_cluster, tmp_
         assert read(server, keys) == [b"kept"] * len(keys)
         check_readable(server, names)
     # It is also a base for point-in-time recovery.
-    copy = shutil.copytree(archive, tmp_path / "copy", ignore=unfinished)
+    copy = copy_tree(archive, tmp_path / "copy", ignore=unfinished)
     for other in copy.glob("2*Z"):
         if other.name != backup.name:
             shutil.rmtree(other)

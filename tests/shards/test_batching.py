@@ -7,6 +7,7 @@ import pytest
 
 from tests.harness import LARDER, encode
 from tests.harness.faults import flip_bit
+from tests.harness.files import find, open_files, statuses
 from tests.harness.shards import detach, key_in, shards_of, spread, wait_until_settled
 from tests.shards.test_faults import call_in, eventually, write
 
@@ -16,7 +17,7 @@ VALUES = {f"key:{number}": b"%d" % number for number in range(200)}
 
 
 def wait_until_shared(node, count):
-    eventually(lambda: len(list(node.dir.glob("shards/*/journal/SHARED"))) == count, "the replicas use the shared log")
+    eventually(lambda: len(find(node.dir, "shards/*/journal/SHARED")) == count, "the replicas use the shared log")
 
 
 def wait_for_values(node, values):
@@ -28,8 +29,7 @@ def run_offline(node, *args):
 
 
 def socket_count(node):
-    with os.scandir(f"/proc/{node.process.pid}/fd") as entries:
-        return sum(os.readlink(entry).startswith("socket:") for entry in entries)
+    return sum(target.startswith("socket:") for target in open_files(node.process.pid).values())
 
 
 @pytest.mark.elections
@@ -41,7 +41,7 @@ def test_more_shards_take_no_more_threads_or_connections_and_little_space(start_
     wait_until_shared(node, 16)
     eventually(lambda: len(os.listdir(f"/proc/{node.process.pid}/task")) <= 36 + os.cpu_count(), "few threads are left")
     eventually(lambda: socket_count(node) < 48, "few connections are left")
-    files = {status.st_ino: status.st_size for status in map(os.stat, node.dir.glob("shards/*/journal/*"))}
+    files = {status.st_ino: status.st_size for status in statuses(node.dir, "shards/*/journal/*").values()}
     assert sum(files.values()) < 64 << 20
     node.stop()
     assert not list(node.dir.glob("shards/*/journal/SHARED*"))

@@ -7,6 +7,7 @@ import pytest
 from tests.harness import wait_until
 from tests.harness.damage import FINDABLE
 from tests.harness.faults import flip_bit
+from tests.harness.files import contents
 from tests.harness.replicated_values import check, leader_of, stall
 from tests.harness.shards import TRANSIENT, detach, node_of, shards_of, spread, stabilize, wait_until_settled
 
@@ -28,8 +29,7 @@ def write(node, db, values):
 
 def damage_values(node, db, directory):
     """Damages the values in a journal, and has the node read them."""
-    for segment in directory.glob("journal/*.seg"):
-        content = segment.read_bytes()
+    for segment, content in contents(directory, "journal/*.seg").items():
         for value in VALUES.values():
             if (offset := content.find(value)) >= 0:
                 flip_bit(segment, offset)

@@ -7,6 +7,7 @@ import pytest
 from tests.harness import Cluster, Refused, wait_until
 from tests.harness.catalog import change
 from tests.harness.damage import compact
+from tests.harness.files import contents
 from tests.harness.resp import encode
 from tests.harness.shards import key_in, shards_of, wait_for_shards
 
@@ -98,7 +99,7 @@ def test_a_checkpoint_covers_every_replica_of_the_node(sharded, client, command)
     assert not isinstance(client.call(command), Refused)
     if command != "SAVE":
         wait_until(lambda: node.info()["rdb_bgsave_in_progress"] == "0", "the checkpoints are written")
-    saved = b"".join(path.read_bytes() for path in node.dir.glob("shards/*/checkpoints/*.ckpt"))
+    saved = b"".join(contents(node.dir, "shards/*/checkpoints/*.ckpt").values())
     assert [key for key in keys if key.encode() not in saved] == []
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from tests.harness import Authority, encode, run_larder, wait_until
 from tests.harness.features import start_pending_cluster
+from tests.harness.files import contents
 from tests.harness.health import QUIET_DISK, doctor, findings, wait_for_finding
 from tests.harness.placement import check_readable, upload, wait_for_copies
 from tests.harness.shards import TRANSIENT, detach, key_in, node_of, shards_of, spread, wait_until_settled
@@ -39,7 +40,7 @@ def call(node, db, *words):
 
 
 def identities(node):
-    return {path: path.read_bytes() for path in node.dir.rglob("MEMBERS")}
+    return contents(node.dir, "**/MEMBERS")
 
 
 def with_a_shorter_log(start_cluster):
