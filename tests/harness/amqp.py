@@ -100,11 +100,15 @@ class Wire:
             self.input += more
 
     def wait(self, name: tuple[int, int]) -> bytes:
-        """Skips everything up to this method; its arguments."""
+        """Skips everything up to this method; its arguments. An unexpected connection.close raises `ConnectionError`."""
         while True:
             kind, _, payload = self.frame()
-            if kind == METHOD and struct.unpack_from(">HH", payload) == name:
+            received = struct.unpack_from(">HH", payload) if kind == METHOD else None
+            if received == name:
                 return payload[4:]
+            if received == CLOSE:
+                reason = payload[7 : 7 + payload[6]].decode(errors="replace")
+                raise ConnectionError(f"the server has closed the connection: {reason}")
 
     def call(self, name: tuple[int, int], arguments: bytes, answer: tuple[int, int]) -> bytes:
         """Sends a method on channel 1 and waits for its answer."""

@@ -1,5 +1,6 @@
 """The harness must not hide failures."""
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -8,6 +9,8 @@ import threading
 import pytest
 
 from tests.harness import ROOT, free_port, run_threads, wait_until
+from tests.harness.amqp import CHANNEL_OPEN, CHANNEL_OPEN_OK, Wire, short
+from tests.harness.broker import Broker
 from tests.harness.skips import STRICT, find_entry
 
 
@@ -21,6 +24,13 @@ def test_run_threads_raises_while_another_thread_still_runs():
 def test_wait_until_reports_the_last_result():
     with pytest.raises(AssertionError, match=r"a quotient.*ZeroDivisionError"):
         wait_until(lambda: 1 / 0, "a quotient", timeout=0, ignore=ZeroDivisionError)
+
+
+def test_the_raw_amqp_client_reports_why_its_connection_was_closed(start_server):
+    broker = start_server(kind=Broker)
+    with contextlib.closing(Wire(broker.amqp_port)) as wire, pytest.raises(ConnectionError, match="CHANNEL_ERROR"):
+        # The channel is open already.
+        wire.call(CHANNEL_OPEN, short(""), CHANNEL_OPEN_OK)
 
 
 @pytest.mark.long
