@@ -10,7 +10,7 @@ import struct
 
 import pytest
 
-from tests.harness import LARDER, Http, Refused, wait_until
+from tests.harness import LARDER, Cluster, Http, Refused, wait_until
 from tests.harness.amqp import (
     ACK,
     AUTO_DELETE,
@@ -240,6 +240,25 @@ def test_scripts_and_transactions_leave_the_reserve_to_deletions(start_server, w
             assert client.call("DEL", "deleted") == 1
             assert client.call("FLUSHALL") == b"OK"
             wait_for_writes(server, RESUME_SECONDS)
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+@pytest.mark.parametrize("in_cluster", [False, True])
+def test_a_burst_of_small_writes_leaves_the_reserve_to_deletions(start_server, in_cluster):
+    with contextlib.ExitStack() as stack:
+        if in_cluster:
+            server = stack.enter_context(Cluster("--segment-bytes 1mb", size=1, elections=True)).leader()
+        else:
+            server = stack.enter_context(on_own_disk(start_server))
+        client = stack.enter_context(server.connect())
+        assert client.call("SET", "deleted", 1) == b"OK"
+        server.disk.fill()
+        for size, count in (1 << 13, 16), (1, 100):
+            burst = [("SET", "ballast", os.urandom(size)) for _ in range(count)]
+            assert any(isinstance(client.pipeline(burst)[-1], Refused) for _ in range(5000))
+        assert client.call("DEL", "deleted") == 1
 
 
 def use_up_the_reserve(server, client):

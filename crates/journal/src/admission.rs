@@ -153,8 +153,8 @@ impl Journal {
         }
     }
 
-    /// Unknown space is no reason to decline records.
-    fn disk_free_bytes(&self) -> u64 {
+    /// Unknown space is no reason to refuse records.
+    pub(crate) fn disk_free_bytes(&self) -> u64 {
         self.disk.free_bytes().unwrap_or(u64::MAX)
     }
 }

@@ -203,7 +203,12 @@ impl Journal {
         let is_hopeless = !has_next
             && refusal == Some(WriteFault::Space)
             && self.disk.free_bytes().is_ok_and(|bytes| bytes < u64::from(self.next_segment_bytes()));
-        let pause_ms = if is_hopeless { HOPELESS_RETRY_MS } else { RETRY_MS };
+        let pause_ms = match refusal {
+            // Records could fill the active segment, and its reserve, during a pause.
+            None => 0,
+            Some(_) if is_hopeless => HOPELESS_RETRY_MS,
+            Some(_) => RETRY_MS,
+        };
         let mut schedule = self.schedule.lock();
         let due = schedule.prepared_ns.is_none_or(|last_ns| pause_ms * NS_PER_MS <= now_ns.saturating_sub(last_ns));
         if due {

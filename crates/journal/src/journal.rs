@@ -756,7 +756,7 @@ impl Journal {
     /// large as the record needs.
     fn rotate(&self, bytes: u32, kind: RecordKind, reserve: Reserve) -> Result<(), Error> {
         let prepare = self.prepare.lock();
-        {
+        let unused_bytes = {
             let mut tail = self.tail.lock();
             if tail.place(bytes, kind, reserve) != Place::NoRoom {
                 return Ok(());
@@ -764,8 +764,17 @@ impl Journal {
             if tail.is_fresh() {
                 return extend(&*self.disk, &mut tail, capacity_for(bytes));
             }
+            tail.capacity.saturating_sub(tail.at().offset)
+        };
+        self.prepare_next(&prepare)?;
+        // The flusher will free the unused end of the sealed segment.
+        let available_bytes = self.disk_free_bytes().saturating_add(unused_bytes.into());
+        self.switch_to_next(&prepare)?;
+        // The flusher syncs before it allocates, and writes could use up the reserve by then. So find a refusal now.
+        if available_bytes < u64::from(self.next_segment_bytes()) {
+            drop(self.prepare_next(&prepare));
         }
-        self.switch_to_next(&prepare)
+        Ok(())
     }
 
     pub(crate) fn switch_to_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<(), Error> {

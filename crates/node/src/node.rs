@@ -391,9 +391,8 @@ impl Node {
         if self.memory.is_refusing() {
             return Some(self.memory.refusal());
         }
-        let is_relieved = || self.cluster.as_ref().is_some_and(|cluster| !cluster.refuses_growth());
         let lacks_disk = self.journal.refusal().is_some() || self.cold_keys.lacks_disk.load(Ordering::Relaxed);
-        let is_full = lacks_disk && !is_relieved();
+        let is_full = lacks_disk && !self.may_grow_until_transfer();
         (is_full || self.journal.needs_full_follower()).then(|| Shortage::of_journal(&self.journal))
     }
 

@@ -57,6 +57,25 @@ fn a_full_disk_refuses_ordinary_records_and_leaves_room_for_deletes() {
 }
 
 #[test]
+fn a_full_disk_is_noticed_when_the_last_segment_begins() {
+    let rig = small();
+    rig.disk.set_capacity_bytes(2 * u64::from(SEGMENT_BYTES_MIN));
+    let first = rig.journal.tail().segment;
+    while append(&rig, Reserve::Applied).unwrap().start.segment == first {}
+    assert!(rig.journal.refusal().is_some(), "although the flusher has not run");
+}
+
+#[test]
+fn the_flusher_does_not_pause_after_a_successful_allocation() {
+    let rig = Rig::new();
+    rig.journal.flusher_turn().unwrap();
+    let first = rig.journal.tail().segment;
+    while append(&rig, Reserve::Applied).unwrap().start.segment == first {}
+    rig.disk.set_capacity_bytes(2 * u64::from(SEGMENT_BYTES_MIN));
+    assert!(matches!(rig.journal.flusher_turn(), Err(Error::Full(_))));
+}
+
+#[test]
 fn a_journal_that_records_have_overrun_gets_a_new_reserve() {
     let rig = small();
     append_until_full(&rig, Reserve::Keep);

@@ -1,8 +1,8 @@
 //! A full disk in a cluster: the node reports it to the other members, and a leader transfers leadership to a member with
 //! free space. Every [`env::WriteFault`] counts as a full disk.
 //!
-//! The transfer starts as soon as no new file can be written. Writes still fit into the active segment, so none is
-//! refused meanwhile. If a transfer would not help, the leader refuses writes at once, as a single node does.
+//! The transfer starts as soon as no new file can be written. Meanwhile, writes may fill most of the active segment. If a
+//! transfer would not help, the leader refuses writes at once, as a single node does.
 //!
 //! Deliberately not here: a leader whose majority needs a full follower (`follower_room.rs`).
 
@@ -19,6 +19,9 @@ const PROMPT_ATTEMPTS_MAX: u32 = 3;
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// After this long without an attempt, the next one counts as the first.
 const FORGET_AFTER: Duration = Duration::from_mins(1);
+/// Writes that add data stop when the journal has this many times its reserve left. One is too few, because the commands of a
+/// pipeline are admitted together.
+const KEPT_RESERVES: u32 = 4;
 
 /// Watches for a full disk in the driver task.
 #[derive(Default)]
@@ -71,6 +74,15 @@ impl DiskFullWatch {
         self.attempts.record(now);
         tracing::warn!(member = to.0, "{fault}; transferring leadership to a member that can write");
         Some(Event::Transfer { to })
+    }
+}
+
+impl Node {
+    /// Whether commands may add data although the disk is full, because leadership may still be transferred.
+    #[cold]
+    pub(crate) fn may_grow_until_transfer(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| !cluster.refuses_growth.load(Ordering::Relaxed))
+            && self.journal.has_own_reserve(KEPT_RESERVES * self.journal.reserve_bytes())
     }
 }
 

@@ -495,12 +495,6 @@ impl Cluster {
         self.maintenance.lock()
     }
 
-    /// Whether commands that add data are refused while the disk is full. While a leadership transfer may still help,
-    /// they use the remaining space.
-    pub(crate) fn refuses_growth(&self) -> bool {
-        self.refuses_growth.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn applied_end(&self) -> Position {
         Position::from_raw(self.applied_end.load(Ordering::Acquire))
     }
