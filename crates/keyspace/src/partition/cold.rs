@@ -16,7 +16,7 @@ use crate::checkpoint::INLINE_BYTES_MAX;
 use crate::entry::{EntryRef, Home, Stored};
 use crate::fetch::ReadError;
 use crate::hasher::hash_bytes;
-use crate::index::Copies;
+use crate::index::{Copies, Purpose};
 use crate::key_file::entry::{FiledEntry, due_of};
 use crate::key_file::{FileError, KeyFile, NEVER, Totals};
 use crate::live::segment_of;
@@ -71,7 +71,7 @@ impl Db {
     /// The files, if `key` may be cold.
     fn files_for(&self, hash: u64, key: &[u8]) -> Option<&Filed> {
         let filed = self.filed.as_deref().filter(|filed| 0 < filed.cold.key_count)?;
-        let is_known = self.index.find(hash, key).is_some() || filed.absent.as_deref() == Some(key);
+        let is_known = self.index.peek(hash, key, Purpose::Read).is_some() || filed.absent.as_deref() == Some(key);
         (!is_known && !filed.is_noted(hash, key)).then_some(filed)
     }
 
