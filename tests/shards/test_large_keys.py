@@ -339,6 +339,47 @@ def test_a_script_can_compare_the_version_of_its_own_write(sharded):
         assert run_threads(write_neighbour, run_scripts)[1] == [b"OK"] * 15
 
 
+WRITE_AND_READ_VERSION = "redis.call('APPEND', KEYS[1], 'x') local version = redis.call('OBJECT', 'VERSION', KEYS[1]) "
+
+
+@pytest.mark.parametrize("value_bytes", [10, 200_000])
+def test_no_work_on_copies_reveals_a_version_that_its_key_will_not_have(sharded, value_bytes):
+    key, other, document, *_ = fresh_keys(sharded, "provisional")
+    uses = [
+        "return version",
+        "return cjson.encode({version = version})",
+        "return redis.call('GETVER', KEYS[1])",
+        "redis.call('JSON.SET', KEYS[3], '$', '1') return redis.call('JSON.GETVER', KEYS[3])",
+        "redis.call('SET', KEYS[2], 'at ' .. version)",
+        "redis.call('SET', KEYS[1], version, 'IFVER', version)",
+        "redis.pcall('PUBLISH', 'versions', version)",
+    ]
+    with configured(sharded, {"cross-slot-copy-bytes": "1mb"}), sharded.nodes[0].connect() as client:
+        client.call("MSET", key, "v" * value_bytes, other, "old")
+        before = client.call("GETVER", key)
+        for use in uses:
+            reply = client.call("EVAL", WRITE_AND_READ_VERSION + use, 3, key, other, document)
+            assert is_error(reply, "CROSSSLOT") and "version" in str(reply), use
+        commands = [("APPEND", key, "x"), ("RENAME", other, document), ("GETVER", key)]
+        assert "CROSSSLOT" in str(client.pipeline([("MULTI",), *commands, ("EXEC",)])[-1])
+        assert (client.call("GETVER", key), client.call("MGET", other, document)) == (before, [b"old", None])
+
+        script = "redis.call('SET', KEYS[2], 'new') return redis.call('OBJECT', 'VERSION', KEYS[1])"
+        assert client.call("EVAL", script, 2, key, other) == before[1], "the version of an unchanged key is real"
+        script = WRITE_AND_READ_VERSION + "return #redis.call('GETVER', KEYS[1])[1]"
+        assert client.call("EVAL", script, 2, key, other) == value_bytes + 1
+
+
+def test_a_write_on_copies_matches_no_version_that_a_client_has(sharded):
+    key, other, *_ = fresh_keys(sharded, "stale")
+    script = "redis.call('SET', KEYS[1], 'first') return redis.call('SET', KEYS[1], 'second', 'IFVER', ARGV[1])"
+    with sharded.nodes[0].connect() as client:
+        client.call("SET", key, "old")
+        version = client.call("OBJECT", "VERSION", key)
+        client.call("SET", b"{%b}neighbour" % key, 1)
+        assert client.call("EVAL", script, 2, key, other, version + 1) is None
+
+
 @pytest.mark.long
 def test_neither_commands_nor_replies_for_a_large_key_pile_up(sharded):
     large, other, *_ = fresh_keys(sharded, "pile")

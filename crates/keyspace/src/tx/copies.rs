@@ -158,6 +158,12 @@ impl Tx<'_> {
         Ok(())
     }
 
+    /// Raises the version of a scratch keyspace with one partition, before its first change.
+    pub fn skip_scratch_versions(&mut self, count: u64) {
+        let partition = &mut *self.parts[0].guard;
+        partition.set_version(Version((partition.version().0 + count).min(Version::MAX.0 - 1)));
+    }
+
     /// Ends a transaction in a scratch keyspace with one partition. Returns its effects, events and messages.
     pub fn take_changes(&mut self) -> (Vec<u8>, Vec<Notice>) {
         self.release_savepoints();

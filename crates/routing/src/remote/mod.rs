@@ -14,6 +14,7 @@
 //! | `relay.rs` | answers the commands of one run from their results |
 //! | `parts.rs` | replaces a command on several keys with commands on one key each |
 //! | `shard.rs` | copies a key, or runs its commands |
+//! | `versions.rs` | refuses work that reveals the version of an uncommitted write |
 //!
 //! Deliberately not here: the calls (`service::executor::route::across::copies`).
 //!
@@ -24,8 +25,10 @@ mod parts;
 mod relay;
 mod runs;
 mod shard;
+mod versions;
 
 pub use format::{Fetch, Fetched, KeyRequest, Rerun};
 pub use relay::Relay;
 pub use runs::Runs;
 pub use shard::serve_fetch;
+pub use versions::Provisional;

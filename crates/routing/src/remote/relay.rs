@@ -9,6 +9,7 @@
 use super::format::{CommandResult, Fetch, KeyRequest, Rerun};
 use super::parts::run_in_parts;
 use super::shard::malformed;
+use super::versions::{Provisional, uses_version};
 use crate::step::Changes;
 use base::Reader;
 use base::codec::put_bytes;
@@ -19,7 +20,6 @@ use engine::{Call, Error, Flow, Scope};
 use keyspace::tx::KeyChanges;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use wire::args::Args;
 
 /// The longest cycle of commands on one key that is recognized as a loop.
 const CYCLE_COMMANDS_MAX: usize = 4;
@@ -42,6 +42,8 @@ pub struct Relay<'r> {
     writes: RefCell<Vec<Write>>,
     has_guessed: Cell<bool>,
     open_bytes: Cell<usize>,
+    /// The version of the keys that the run has changed.
+    pub provisional: Provisional,
 }
 
 #[derive(Default)]
@@ -114,11 +116,6 @@ fn reveals_time(resolved: &Resolved) -> bool {
     matches!(resolved.spec.name, "time" | "ttl" | "pttl" | "httl" | "hpttl")
 }
 
-fn may_compare_version(resolved: &Resolved, args: &Args<'_>) -> bool {
-    resolved.spec.name == "delifver"
-        || (resolved.spec.syntax.contains("IFVER") && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"IFVER")))
-}
-
 fn encode_command(resolved: &Resolved, call: &mut Call<'_>) -> Vec<u8> {
     let mut command = vec![Surroundings::of(call).byte()];
     crate::call::Call::put_command(&mut command, resolved.row.spec.name, call.args.iter().skip(1));
@@ -152,6 +149,7 @@ impl<'r> Relay<'r> {
             writes: RefCell::default(),
             has_guessed: Cell::new(false),
             open_bytes: Cell::new(0),
+            provisional: Provisional::default(),
         }
     }
 
@@ -167,15 +165,14 @@ impl<'r> Relay<'r> {
             self.has_guessed.set(true);
         }
         let (args, spec) = (call.args, resolved.spec);
+        self.provisional.observe(&call.tx, &resolved, &args);
         let mut keys = keys_of(&resolved, &args);
         keys.retain(|key| spec.scope != Scope::Script && !self.copied.contains(key));
         let key = *keys.first()?;
         // The version of a write that is undone differs from one fetch to the next.
         let is_written = || self.remote.borrow().get(key).is_some_and(|key| !key.effects.is_empty());
         match if self.is_wide { KeyUse::of(&resolved, &args) } else { KeyUse::Combined } {
-            KeyUse::One if !(is_written() && may_compare_version(&resolved, &args)) => {
-                Some(self.run_on(key, call, &resolved))
-            }
+            KeyUse::One if !(is_written() && uses_version(&resolved, &args)) => Some(self.run_on(key, call, &resolved)),
             KeyUse::Separate => run_in_parts(call, &resolved),
             KeyUse::One | KeyUse::Combined => {
                 self.missing.borrow_mut().extend(keys.into_iter().map(<[u8]>::to_vec));

@@ -12,7 +12,7 @@ use engine::runner::{Mode, Runner, Work};
 use engine::transaction::Transaction;
 use engine::{Call, Error, Flow};
 use keyspace::{CATALOG_PARTITION, Keyspace, Share, Shortage};
-use routing::remote::{Relay, Rerun};
+use routing::remote::{Provisional, Relay, Rerun};
 use routing::step::{Changes, Receipt, read_strings};
 use sharding::transactions::Status;
 use std::cell::Cell;
@@ -95,6 +95,7 @@ pub(super) fn compute(
     let work = Work { mode: Mode::OnCopies, partitions, flags: queued.flags(), args, has_steps: true };
     let now = draws.map_or(moment.now, |draws| TimeMs(draws.time_us / 1000));
     let moment = Moment { now, refuse_growth, ..moment };
+    let replies_start = executor.out.len();
     let begun = Runner::begin(engine, &mut executor.session, work, &moment, &mut executor.out, &mut executor.scratch);
     let mut runner = begun.map_err(|_| Stop::Elsewhere)?;
     let call = &mut runner.call;
@@ -107,6 +108,7 @@ pub(super) fn compute(
     for [_, _, copies] in parts.as_chunks().0 {
         call.tx.load_copies(copies)?;
     }
+    Provisional::begin(&mut call.tx);
     call.tx.adopt_usage(&server.node.keyspace);
     check_commands(call, queued)?;
     let ran = runner.run_all(queued, true, Some(ends)).inspect_err(|_| ends.clear());
@@ -125,5 +127,11 @@ pub(super) fn compute(
         return Ok(Receipt { number, payload, ..Receipt::new(Status::Pending) });
     }
     ran?;
+    drop(runner);
+    if let Err(error) = observer.relay.provisional.ensure_contained(&executor.out[replies_start..]) {
+        executor.out.truncate(replies_start);
+        ends.clear();
+        return Err(error.into());
+    }
     Ok(Receipt { payload: Changes::encode(now, &effects, &notices), ..Receipt::new(Status::Done) })
 }
