@@ -352,6 +352,7 @@ def test_no_work_on_copies_reveals_a_version_that_its_key_will_not_have(sharded,
         "redis.call('JSON.SET', KEYS[3], '$', '1') return redis.call('JSON.GETVER', KEYS[3])",
         "redis.call('SET', KEYS[2], 'at ' .. version)",
         "redis.call('SET', KEYS[1], version, 'IFVER', version)",
+        "redis.call('SET', KEYS[3], version, 'IFVER', 0)",
         "redis.pcall('PUBLISH', 'versions', version)",
     ]
     with configured(sharded, {"cross-slot-copy-bytes": "1mb"}), sharded.nodes[0].connect() as client:
@@ -368,6 +369,8 @@ def test_no_work_on_copies_reveals_a_version_that_its_key_will_not_have(sharded,
         assert client.call("EVAL", script, 2, key, other) == before[1], "the version of an unchanged key is real"
         script = WRITE_AND_READ_VERSION + "return #redis.call('GETVER', KEYS[1])[1]"
         assert client.call("EVAL", script, 2, key, other) == value_bytes + 1
+        script = WRITE_AND_READ_VERSION + "return redis.call('DELIFVER', KEYS[1], version)"
+        assert client.call("EVAL", script, 2, key, other) == 1
 
 
 def test_a_write_on_copies_matches_no_version_that_a_client_has(sharded):

@@ -23,7 +23,7 @@ use wire::reply::Protocol;
 pub const NOT_WITH_BLOBS: Error = Error::at(
     Limit::Slot,
     "CROSSSHARD a transaction with blobs and a script works on copies of its keys. It cannot use job queues, the whole database, \
-     or more than cross-slot-copy-bytes",
+     the new version of a key, or more than cross-slot-copy-bytes",
 );
 
 /// How commands on several slots run.

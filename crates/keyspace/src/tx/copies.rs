@@ -159,9 +159,9 @@ impl Tx<'_> {
     }
 
     /// Raises the version of a scratch keyspace with one partition, before its first change.
-    pub fn skip_scratch_versions(&mut self, count: u64) {
+    pub fn raise_scratch_version(&mut self, version: Version) {
         let partition = &mut *self.parts[0].guard;
-        partition.set_version(Version((partition.version().0 + count).min(Version::MAX.0 - 1)));
+        partition.set_version(version.max(partition.version()));
     }
 
     /// Ends a transaction in a scratch keyspace with one partition. Returns its effects, events and messages.

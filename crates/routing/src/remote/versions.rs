@@ -12,8 +12,9 @@ use keyspace::{CATALOG_PARTITION, Tx};
 use std::cell::{Cell, OnceCell};
 use wire::args::Args;
 
-/// It has 14 digits, which Lua prints exactly, and is unlikely to occur in data.
-const PROVISIONAL_GAP: u64 = 10_738_264_951_603;
+/// The provisional version follows this one. It has 14 digits, which Lua prints exactly, and is unlikely to occur in data. The
+/// versions of a restored server follow the clock, and stay below it for decades.
+const PROVISIONAL_BASE: Version = Version(97_382_649_516_031);
 
 const NOT_KNOWN_YET: Error = Error::at(
     Limit::Slot,
@@ -33,27 +34,33 @@ fn shows_version(resolved: &Resolved) -> bool {
     matches!((resolved.row.spec.name, resolved.spec.name), ("getver" | "json.getver", _) | ("object", "version"))
 }
 
-fn may_compare_version(resolved: &Resolved, args: &Args<'_>) -> bool {
-    resolved.spec.name == "delifver"
-        || (resolved.spec.syntax.contains("IFVER") && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"IFVER")))
+/// The index of the argument that a command may compare with the version of its key.
+fn condition_index(resolved: &Resolved, args: &Args<'_>) -> Option<usize> {
+    if resolved.spec.name == "delifver" {
+        return Some(2);
+    }
+    let is_option = |index: &usize| args.at(index - 1).eq_ignore_ascii_case(b"IFVER");
+    resolved.spec.syntax.contains("IFVER").then(|| (4..args.count()).rfind(is_option))?
 }
 
 /// Whether the result of a command may depend on the version of its key.
 pub(super) fn uses_version(resolved: &Resolved, args: &Args<'_>) -> bool {
-    shows_version(resolved) || may_compare_version(resolved, args)
+    shows_version(resolved) || condition_index(resolved, args).is_some()
 }
 
 impl Provisional {
     /// Call this after the copies are loaded.
     pub fn begin(tx: &mut Tx<'_>) {
-        tx.skip_scratch_versions(PROVISIONAL_GAP);
+        tx.raise_scratch_version(PROVISIONAL_BASE);
     }
 
     /// Call this before each command.
     pub(super) fn observe(&self, tx: &Tx<'_>, resolved: &Resolved, args: &Args<'_>) {
         if self.digits.get().is_some() {
-            let count = args.iter().filter(|arg| self.occurs_in(arg)).count();
-            self.is_stored.update(|was_stored| was_stored || usize::from(may_compare_version(resolved, args)) < count);
+            let condition = condition_index(resolved, args);
+            if args.iter().enumerate().any(|(index, arg)| Some(index) != condition && self.occurs_in(arg)) {
+                self.is_stored.set(true);
+            }
         } else if tx.has_changes() && shows_version(resolved) {
             let Version(number) = tx.partition(CATALOG_PARTITION).expect("it is the only one").version().next();
             self.digits.get_or_init(|| number.to_string());
