@@ -229,6 +229,8 @@ def test_scripts_and_transactions_leave_the_reserve_to_deletions(start_server, w
         with no_space(server):
             write_until_refused(client)
             server.disk.fill()
+            # SET is refused early in the last segment. Only a script can fill it up to the reserve.
+            repeat_until_refused(client, lambda *_: client.call("EVAL", REPLACE, 1, "ballast", "b" * 100))
             count = repeat_until_refused(client, write)
             assert (0 < count) == write.__name__.startswith("prolong"), "what adds no data runs while there is room"
             both = [("MULTI",), ("DEL", "deleted"), ("EVAL", REPLACE, 1, "replaced", "new" * 40), ("EXEC",)]
