@@ -28,11 +28,19 @@ static KEPT_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
     safe fn mi_malloc(bytes: usize) -> *mut u8;
+    safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_option_set(option: c_int, value: c_long);
 }
 
 /// `mi_option_arena_eager_commit` in `mimalloc.h`.
 const ARENA_EAGER_COMMIT: c_int = 4;
+
+/// `mi_option_purge_delay` in `mimalloc.h`: the milliseconds for which a free page stays resident, by default 1,000.
+const PURGE_DELAY: c_int = 15;
+
+/// The process's memory for each millisecond of that delay. Even at 250 MiB a second, the pages that are freed during the
+/// delay are then only a sixteenth of it.
+const PURGE_DELAY_BYTES_PER_MS: u64 = 4 << 20;
 
 // SAFETY: the loader calls the functions of this section before `main`. This one needs nothing of Rust's runtime.
 #[used]
@@ -72,10 +80,15 @@ pub fn release_free_memory(includes_workers: bool) {
     mi_collect(true);
 }
 
-/// Limits the free memory of each size class, for a process that may use `process_bytes`; 0 is unknown.
+/// Limits the free memory of each size class, and how long free pages are kept, for a process that may use
+/// `process_bytes`; 0 is unknown.
 pub fn limit_free_memory(process_bytes: u64) {
     if process_bytes != 0 {
         KEPT_BYTES_MAX.store((process_bytes / 256) as usize, Ordering::Relaxed);
+        let delay_ms = c_long::try_from(process_bytes / PURGE_DELAY_BYTES_PER_MS).unwrap_or(c_long::MAX);
+        mi_option_set(PURGE_DELAY, mi_option_get(PURGE_DELAY).min(delay_ms));
+        // Pages that have been freed by now have the default delay, and later ones would wait with them.
+        release_free_memory(false);
     }
 }
 
