@@ -16,6 +16,7 @@ def worker_count(server):
 def test_the_server_has_as_many_workers_as_configured(start_server, count):
     server = start_server("--io-threads", count)
     wait_until(lambda: worker_count(server) == count, f"the server has {count} workers")
+    assert f"worker threads started count={count}" in server.log()
     assert server.call("CONFIG", "GET", "io-threads") == [b"io-threads", b"%d" % count]
     assert "immutable" in str(server.call("CONFIG", "SET", "io-threads", 2))
 

@@ -204,6 +204,12 @@ fn add(counter: &AtomicU64, more: u64) {
     counter.store(counter.load(Ordering::Relaxed) + more, Ordering::Relaxed);
 }
 
+impl engine::host::Connection for Client {
+    fn was_killed(&self) -> bool {
+        Client::was_killed(self)
+    }
+}
+
 impl Client {
     fn accepted(id: u64, peer: String, local: String, fd: i32, limits: &Arc<FeedLimits>) -> Client {
         let (now_ns, memory) = (env::monotonic_ns(), limits.memory.holder());

@@ -6,7 +6,7 @@
 
 use engine::host::PauseMode;
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -52,6 +52,7 @@ struct Current {
 pub struct Pauses {
     /// Whether `current` has anything, so that commands need no lock when there is no pause.
     pausing: AtomicBool,
+    begun_count: AtomicU64,
     current: Mutex<Current>,
     changed: Notify,
 }
@@ -61,6 +62,12 @@ impl Pauses {
     #[inline]
     pub fn is_pausing(&self) -> bool {
         self.pausing.load(Ordering::Relaxed)
+    }
+
+    /// A number that grows whenever a pause begins. Whoever has read the new number also sees the pause.
+    #[inline]
+    pub fn begun_count(&self) -> u64 {
+        self.begun_count.load(Ordering::Acquire)
     }
 
     /// The pause in force.
@@ -85,6 +92,7 @@ impl Pauses {
         let current = &mut *self.current.lock();
         current.session_count = if holds { current.session_count + 1 } else { current.session_count - 1 };
         self.set(current, current.pause);
+        self.begun_count.fetch_add(holds.into(), Ordering::Release);
         self.changed.notify_waiters();
     }
 
@@ -108,6 +116,7 @@ impl Pauses {
         let mode = before.map_or(pause.mode, |before| before.mode.max(pause.mode));
         let until_ms = before.map_or(pause.until_ms, |before| before.until_ms.max(pause.until_ms));
         self.set(&mut self.current.lock(), Some(Pause { mode, until_ms }));
+        self.begun_count.fetch_add(1, Ordering::Release);
         self.changed.notify_waiters();
     }
 

@@ -442,6 +442,12 @@ pub enum Unblock {
     Error,
 }
 
+/// One connection, as the thread that serves its blocked command sees it.
+pub trait Connection: Send + Sync {
+    /// Whether the server has closed it. Its task may not have noticed yet.
+    fn was_killed(&self) -> bool;
+}
+
 /// The connections of a node.
 pub trait Clients: Send + Sync {
     /// One of them.

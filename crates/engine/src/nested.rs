@@ -70,6 +70,12 @@ pub trait Observer {
         None
     }
 
+    /// Called once a write that may yield has its locks. Returns whether it must yield, because its client was killed or paused
+    /// since it was admitted.
+    fn holds_back(&self) -> bool {
+        false
+    }
+
     /// Gets each command that is about to run on copies. Returns its outcome if it has run in another way.
     fn relay(&self, _call: &mut Call<'_>, _resolved: Resolved) -> Option<Result<Flow, Error>> {
         None

@@ -155,7 +155,7 @@ pub enum Retry {
     Repair,
     /// It needs all partitions. It can run at once.
     LockAll,
-    /// It must wait long for a partition. It can try again at once, unless its client has given up.
+    /// It must wait long for a partition, or was [held back](Observer::holds_back). It can try again, unless its client has given up.
     Yielded,
     /// Its large bodies must be written to files first.
     Stage,

@@ -126,6 +126,10 @@ impl<'e> Runner<'e> {
         } else {
             LockedPartitions::take(keyspace, partitions)
         };
+        // Under the locks, so that no command after CLIENT KILL or CLIENT PAUSE sees a key that this one changes later.
+        if *may_yield && flags.is_held() && !partitions.is_empty() && observer.holds_back() {
+            return Err(BeginError::Busy);
+        }
         let moment = moment.get();
         if session.receipts.as_ref().is_some_and(|receipts| !receipts.admits(journal.term())) {
             return Err(BeginError::NotLeader);

@@ -14,7 +14,7 @@ use crate::transaction::Transaction;
 use crate::waiting::Waiter;
 use base::DbId;
 use keyspace::Needs;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use wire::reply::Protocol;
 
 /// Which replies a connection wants (CLIENT REPLY).
@@ -87,6 +87,8 @@ pub struct S3Request {
 pub struct Session {
     /// The connection's number, never used twice.
     pub id: u64,
+    /// Its connection, if it has one.
+    pub connection: Option<Weak<dyn crate::host::Connection>>,
     /// The selected database.
     pub db: DbId,
     /// RESP2 or RESP3.
@@ -210,6 +212,7 @@ impl Session {
     pub fn new(id: u64, users: &Users) -> Self {
         Session {
             id,
+            connection: None,
             db: DbId(0),
             protocol: Protocol::Resp2,
             name: Vec::new(),

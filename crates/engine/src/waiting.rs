@@ -33,7 +33,7 @@ use keyspace::partition::has_expired;
 use keyspace::waiting::{Offer, Ready, WakeWhen};
 use keyspace::{Keyspace, Spilled, Tx};
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use wire::args::Ranges;
 use wire::request::{Limits, Login, RequestParser};
@@ -183,6 +183,9 @@ impl Waiter {
     /// Claims the waiter for this thread, which then runs its command. Returns false if its connection no longer waits,
     /// or if another thread has claimed it. That thread will then try once more.
     fn claim(&self) -> bool {
+        if self.session.connection.as_ref().and_then(Weak::upgrade).is_some_and(|connection| connection.was_killed()) {
+            return false;
+        }
         let mut state = self.state.lock();
         match state.phase {
             WaiterPhase::Waiting => {

@@ -145,6 +145,7 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
             return Exit::Failed;
         }
     };
+    tracing::info!(count = runtime.metrics().num_workers(), "worker threads started");
     let opening = Arc::new(Opening::default());
     // Bind the ports first, so that a port conflict leaves no empty data directory behind.
     let reserved = match runtime.block_on(async { reserve_ports(&settings, &opening, &tls, is_redis_style) }) {

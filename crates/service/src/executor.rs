@@ -143,6 +143,7 @@ pub struct Executor {
     has_strayed: bool,
     /// This executor works for the one that has paused all clients.
     pub(crate) ignores_pause: bool,
+    admission: observe::Admission,
     /// A command that CLIENT PAUSE would delay fails instead.
     fails_during_pause: bool,
     /// The user and password of the current request, for the client's first node to check.
@@ -204,6 +205,7 @@ pub(crate) struct Loan {
 
 impl Executor {
     fn with(server: Arc<Server>, client: Arc<Client>, mut session: Session, origin: Origin) -> Executor {
+        session.connection = Some(Arc::<Client>::downgrade(&client));
         session.takes_slices = true;
         session.takes_string_slices = origin == Origin::Resp;
         session.takes_slot_at_login = origin == Origin::Resp;
@@ -225,6 +227,10 @@ impl Executor {
         Executor {
             timer: server.statistics.timer(),
             epoch: server.node.leader_epoch(),
+            admission: observe::Admission {
+                pause_count: server.clients.pause_count(),
+                ends_with_kill: origin == Origin::Resp,
+            },
             server,
             client,
             session,

@@ -201,7 +201,7 @@ impl<'r> Snowball<'r> {
             }
             Ok(())
         };
-        self.api.pipelined(work).await
+        Box::pin(self.api.pipelined(work)).await
     }
 
     /// Of two entries with one name, the later counts.

@@ -424,6 +424,12 @@ impl ClientRegistry {
         self.pauses.is_pausing()
     }
 
+    /// A number that grows whenever a pause begins.
+    #[inline]
+    pub fn pause_count(&self) -> u64 {
+        self.pauses.begun_count()
+    }
+
     /// The pause in force.
     pub fn pause_now(&self) -> Option<Pause> {
         self.pauses.now()

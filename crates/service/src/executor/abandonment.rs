@@ -62,6 +62,10 @@ impl Observer for WaitObserver<'_> {
         (self.resume)()
     }
 
+    fn holds_back(&self) -> bool {
+        self.inner.holds_back()
+    }
+
     fn begins(&self) {
         self.inner.begins();
     }
@@ -106,7 +110,12 @@ impl Executor {
             moment.set(Self::moment_of(&self.server, self.ignores_memory_limit));
             (!may_drop || !is_abandoned.get()).then(|| moment.get())
         };
-        let inner = NestedObserver { server: &self.server, client: &self.client, timer: Cell::new(self.timer) };
+        let inner = NestedObserver {
+            server: &self.server,
+            client: &self.client,
+            timer: Cell::new(self.timer),
+            admission: self.admission,
+        };
         let observer = WaitObserver { inner, resume: &resume };
         self.client.begin_command(resolved.number());
         (self.is_settled, self.scratch.may_yield) = (false, true);

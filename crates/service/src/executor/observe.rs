@@ -62,9 +62,38 @@ pub(crate) struct NestedObserver<'a> {
     pub(crate) client: &'a Client,
     /// Started when the current command could begin.
     pub(crate) timer: Cell<Timer>,
+    pub(crate) admission: Admission,
+}
+
+/// What a write compares once it has its locks. It matters only for a command that may yield.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Admission {
+    /// The number of pauses that had begun when the executor last looked for one.
+    pub(super) pause_count: u64,
+    /// Whether CLIENT KILL drops the commands that have not run. Other protocols than RESP clean up with further commands.
+    pub(super) ends_with_kill: bool,
+}
+
+impl Admission {
+    /// Whether the client was killed since, or a pause has begun.
+    #[inline]
+    pub(super) fn is_revoked(self, server: &Server, client: &Client) -> bool {
+        self.pause_count != server.clients.pause_count() || (self.ends_with_kill && client.was_aborted())
+    }
+}
+
+impl<'a> NestedObserver<'a> {
+    /// For commands that begin now, and cannot yield.
+    pub(crate) fn new(server: &'a Server, client: &'a Client) -> NestedObserver<'a> {
+        NestedObserver { server, client, timer: Cell::new(server.statistics.timer()), admission: Admission::default() }
+    }
 }
 
 impl Observer for NestedObserver<'_> {
+    fn holds_back(&self) -> bool {
+        self.admission.is_revoked(self.server, self.client)
+    }
+
     fn begins(&self) {
         self.timer.set(self.server.statistics.timer());
     }

@@ -49,7 +49,6 @@ use routing::call::{Call, Outcome};
 use routing::remote::{Fetch, serve_fetch};
 use routing::step::{AS_WORKER, Changes, IF_WORKER, Receipt, Step, Work};
 use sharding::transactions::{Kind, Status};
-use std::cell::Cell;
 use std::sync::Arc;
 use wire::args::Ranges;
 use wire::reply::Protocol;
@@ -352,7 +351,7 @@ impl Executor {
     /// The part of a step that runs under the locks of the partitions.
     fn run_task(&mut self, task: &Task<'_>, progress: &mut Progress<'_>) -> Result<Receipt, Stop> {
         let (moment, kind, server) = (self.moment(), task.step.request.kind, &*self.server);
-        let observer = NestedObserver { server, client: &self.client, timer: Cell::new(server.statistics.timer()) };
+        let observer = NestedObserver::new(server, &self.client);
         let engine = server.engine(if kind == Kind::Lock || self.session.is_primary { &() } else { &observer });
         let ids = if progress.locks_all { server.node.keyspace.ids().collect() } else { task.partitions(server) };
         if matches!(kind, Kind::Apply | Kind::Run | Kind::Read) {

@@ -510,6 +510,18 @@ impl Executor {
                     self.finish_slices(begun, start, moment, transport).await?
                 }
                 Ran::Retry(Retry::LockAll, _) => None,
+                Ran::Retry(Retry::Yielded, _) if self.admission.is_revoked(&self.server, &self.client) => {
+                    if self.admission.ends_with_kill && self.client.was_aborted() {
+                        return Err(End::Killed);
+                    }
+                    drop(pass.take());
+                    fetches.release();
+                    if let Some(error) = self.wait_out_pause(resolved, args, moment, transport).await? {
+                        let error = self.session.turn_away(resolved.spec, error);
+                        return Ok(self.fail(&error));
+                    }
+                    None
+                }
                 Ran::Retry(Retry::Yielded, _) => {
                     self.lock_wait += LONG_WAIT_AFTER;
                     self.note_wait_of(self.lock_wait, transport).await;
@@ -781,7 +793,8 @@ impl Executor {
     #[inline]
     fn with_engine<R>(&mut self, work: impl FnOnce(Engine<'_>, &mut Session, &mut Vec<u8>, &mut Scratch) -> R) -> R {
         let server = &*self.server;
-        let observer = NestedObserver { server, client: &self.client, timer: Cell::new(self.timer) };
+        let observer =
+            NestedObserver { server, client: &self.client, timer: Cell::new(self.timer), admission: self.admission };
         work(server.engine(&observer), &mut self.session, &mut self.out, &mut self.scratch)
     }
 

@@ -83,7 +83,7 @@ pub(super) fn compute(
         copied.extend(read_strings(names)?);
     }
     let observer = KeyObserver {
-        inner: NestedObserver { server, client: &executor.client, timer: Cell::new(server.statistics.timer()) },
+        inner: NestedObserver::new(server, &executor.client),
         relay: Relay::new(copied, &rerun),
         ran_count: Cell::new(0),
         shown_count,

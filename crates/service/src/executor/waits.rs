@@ -152,18 +152,8 @@ impl Executor {
             _ = self.server.node.evict_all_keys();
         }
         let flags = self.session.flags_of(resolved.spec);
-        if self.server.clients.is_pausing() && !self.ignores_pause && !resolved.spec.flags.has(Flags::UNPAUSED) {
-            let (scripts, keyspace) = (self.server.scripts(), &self.server.node.keyspace);
-            let is_held = match resolved.spec.scope {
-                Scope::Script => engine::flags_of(scripts, keyspace, resolved.spec, args).is_held(),
-                _ => flags.is_held(),
-            };
-            if !self.fails_during_pause {
-                self.wait_for_unpause(is_held, transport).await.map_err(|end| self.end_before_run(end))?;
-            } else if self.server.clients.is_paused(is_held) {
-                return Ok(Some(engine::Error::text("TRYAGAIN clients are paused")));
-            }
-            self.refresh_clock(moment);
+        if let Some(error) = self.wait_out_pause(resolved, args, moment, transport).await? {
+            return Ok(Some(error));
         }
         let may_add = flags.has(Flags::DENYOOM) || flags.has(Flags::RUNS_OTHERS | Flags::MAY_REPLICATE);
         if may_add && self.server.node.throttles_writes() {
@@ -174,6 +164,31 @@ impl Executor {
                 if !self.server.node.is_memory_critical() {
                     break;
                 }
+            }
+            self.refresh_clock(moment);
+        }
+        Ok(None)
+    }
+
+    /// Waits while CLIENT PAUSE holds the command back. Returns the reply if it may not wait.
+    pub(super) async fn wait_out_pause(
+        &mut self,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        moment: &mut Moment,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<engine::Error>, End> {
+        self.admission.pause_count = self.server.clients.pause_count();
+        if self.server.clients.is_pausing() && !self.ignores_pause && !resolved.spec.flags.has(Flags::UNPAUSED) {
+            let (scripts, keyspace) = (self.server.scripts(), &self.server.node.keyspace);
+            let is_held = match resolved.spec.scope {
+                Scope::Script => engine::flags_of(scripts, keyspace, resolved.spec, args).is_held(),
+                _ => self.session.flags_of(resolved.spec).is_held(),
+            };
+            if !self.fails_during_pause {
+                self.wait_for_unpause(is_held, transport).await.map_err(|end| self.end_before_run(end))?;
+            } else if self.server.clients.is_paused(is_held) {
+                return Ok(Some(engine::Error::text("TRYAGAIN clients are paused")));
             }
             self.refresh_clock(moment);
         }

@@ -27,7 +27,6 @@ use engine::table;
 use engine::{DebugLine, DebugMode, Debugging, Session};
 use journal::Position;
 use net::stream::READ_BYTES;
-use std::cell::Cell;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -102,7 +101,7 @@ fn run(
 ) {
     tracing::info!(client = client.id(), mode = ?debugging.mode, "script debugging session started");
     let to_client = line.to_client.clone();
-    let observer = NestedObserver { server, client, timer: Cell::new(server.statistics.timer()) };
+    let observer = NestedObserver::new(server, client);
     let (keyspace, journal) = (&server.node.keyspace, &server.node.journal);
     let engine = Engine { table: table(), keyspace, journal, host: server.host(), observer: &observer };
     let mut debugged = debugging.run(engine, &mut session, &|| server.node.moment(), Box::new(line));
