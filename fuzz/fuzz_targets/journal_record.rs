@@ -13,7 +13,7 @@ use journal::{
     repair, segment_path,
 };
 use keyspace::batch::{Batch, batches};
-use keyspace::fetch::ReadError;
+use keyspace::error::ReadError;
 use keyspace::partition::Stamp;
 use keyspace::{Home, Partition, Spilled};
 use libfuzzer_sys::fuzz_target;

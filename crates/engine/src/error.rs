@@ -101,8 +101,8 @@ impl Error {
     }
 }
 
-impl From<keyspace::fetch::ReadError> for Error {
-    fn from(_: keyspace::fetch::ReadError) -> Error {
+impl From<keyspace::error::ReadError> for Error {
+    fn from(_: keyspace::error::ReadError) -> Error {
         Error::Unreadable
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! `bytes` have their length in front, as a varint. Deliberately not here: the layout of an effect (`effect.rs`).
 
-use crate::entry::Home;
+use crate::home::Home;
 use crate::value::{Kind, read_kind};
 use base::codec::{put_bytes, put_varint};
 use base::{PartitionId, Reader, Truncated, Version};

@@ -6,7 +6,7 @@
 
 use crate::databases::CATALOG_DB;
 use crate::effect;
-use crate::fetch::ReadError;
+use crate::error::ReadError;
 use crate::library::read_string;
 use crate::partition::Partition;
 use crate::tx::Tx;

@@ -29,7 +29,8 @@
 
 use crate::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT, annotated_db};
 use crate::effect::{put_expires, read_expires};
-use crate::entry::{EntryRef, Home, Meta, Payload, Stored};
+use crate::entry::{EntryRef, Meta, Payload, Stored};
+use crate::home::Home;
 use crate::key_file::FileList;
 use crate::pages::{Rebuild, Snapshot};
 use crate::partition::Partition;

@@ -14,7 +14,7 @@
 
 use crate::databases::TRANSFERS_DB;
 use crate::entry::{EntryRef, Stored};
-use crate::fetch::ReadError;
+use crate::error::ReadError;
 use crate::hasher::hash_bytes;
 use crate::list::End;
 use crate::pages::Reach;
@@ -376,7 +376,8 @@ impl ValueChecksum {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::{Home, Meta, Payload};
+    use crate::entry::{Meta, Payload};
+    use crate::home::Home;
     use crate::list::List;
     use crate::set::Set;
     use crate::string::Str;

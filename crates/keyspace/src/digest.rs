@@ -11,7 +11,8 @@
 //! Invariant: keys are sorted within a database, and so are the elements of types that have no order.
 
 use crate::entry::{EntryRef, Stored};
-use crate::fetch::{Fetch, ReadError, Spilled};
+use crate::error::ReadError;
+use crate::fetch::{Fetch, Spilled};
 use crate::hash::Hash;
 use crate::partition::Partition;
 use crate::set::Set;
@@ -152,7 +153,7 @@ fn put_set(out: &mut String, set: &Set) {
 mod tests {
     use super::*;
     use crate::effect::{self, Effect};
-    use crate::entry::Home;
+    use crate::home::Home;
     use crate::partition::Stamp;
     use base::{PartitionId, Reader, Version};
 

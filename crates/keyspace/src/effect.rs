@@ -21,6 +21,7 @@
 //!
 //! Invariant: `decode` returns what `put_*` wrote. Malformed bytes from a disk or a peer cause an error, never a panic.
 
+mod apply;
 mod document;
 mod filter;
 mod gathered;
@@ -219,6 +220,18 @@ pub enum Effect<'a> {
         other: u8,
     },
 }
+
+/// What an effect changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Applied {
+    /// New elements (fields of a hash), or 1 for a new key.
+    pub added: u64,
+    /// Removed elements or keys.
+    pub removed: u64,
+}
+
+/// The placeholder key of the effects in an image or a piece, in database 0. What encloses them has the real key.
+pub const NAMELESS: &[u8] = b"";
 
 /// A counted list inside an effect. Decoding the effect has checked it.
 #[derive(Clone, Debug)]

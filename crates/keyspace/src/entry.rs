@@ -24,8 +24,10 @@
 
 #![expect(unsafe_code, reason = "one thin block per key instead of a struct of boxes is half the memory")]
 
+use crate::home::Home;
 use crate::limits::STRING_BYTES_MAX;
 use crate::size::KeptSize;
+use crate::table::{POINTER_BITS, POINTER_MASK};
 use crate::value::{Kind, Value};
 use base::{TimeMs, Version};
 use std::ptr::NonNull;
@@ -34,26 +36,8 @@ const HEAD_BYTES: usize = 16;
 const LENGTH_EXTENDED: usize = 255;
 /// The highest revision that fits the bits of the kind.
 const HEAD_REVISION_MAX: u32 = 15;
-const POINTER_BITS: u32 = 48;
-const POINTER_MASK: u64 = (1 << POINTER_BITS) - 1;
 /// Bits kept of an entry's access clock.
 pub const ACCESS_BITS: u32 = 19;
-
-/// The record of the journal that holds a value, as a packed position; or none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Home(pub u64);
-
-impl Home {
-    /// The journal does not hold the value: it was changed in place since it was last written whole.
-    pub const NONE: Home = Home(0);
-    /// The batch in progress holds the value. Its position is known after the commit.
-    pub const PENDING: Home = Home(1);
-
-    /// Whether the journal holds the value.
-    pub fn is_known(self) -> bool {
-        self.0 > Home::PENDING.0
-    }
-}
 
 /// A key's metadata: everything except its name and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +91,21 @@ pub enum Stored<'a> {
     Spilled,
     /// A collection or a string changed in place.
     Boxed(&'a Value),
+}
+
+impl Stored<'_> {
+    /// As [`Value::encode_image`].
+    ///
+    /// # Panics
+    /// If the value is spilled.
+    pub(crate) fn encode_image(self, out: &mut Vec<u8>) {
+        match self {
+            Stored::Inline(bytes) => out.extend_from_slice(bytes),
+            Stored::Int(number) => out.extend_from_slice(&base::number::format_i64(number)),
+            Stored::Boxed(value) => value.encode_image(out),
+            Stored::Spilled => unreachable!("a value is read before it is encoded"),
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

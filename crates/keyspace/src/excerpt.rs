@@ -1,7 +1,7 @@
 //! A range of a paged value as it was at one moment, for a reply that is sent while it is read (ADR 0066).
 
 use crate::entry::Stored;
-use crate::fetch::ReadError;
+use crate::error::ReadError;
 use crate::hash::{Field, field_of};
 use crate::paged_bytes::ByteCursor;
 use crate::pages::{MapExcerpt, named};

@@ -7,7 +7,9 @@
 use crate::batch::{self, Image};
 use crate::effect::Effect;
 use crate::entry::Entry;
-use crate::pages::{PageId, read_page};
+use crate::error::{ReadError, stop_unless_read};
+use crate::pages::{PageId, Reach, read_page};
+use crate::value::Value;
 use base::{PartitionId, Reader, SharedBytes, Version, Wait};
 use env::ReadMode;
 use journal::{Journal, Offline, Position, ReadNow, RecordHead, RecordKind};
@@ -95,54 +97,6 @@ fn value_in<'a>(head: &RecordHead, body: &'a [u8], wanted: &Spilled) -> Result<O
 /// Reads a value that is only in the journal.
 pub type Fetch<'f> = dyn FnMut(&Spilled) -> Result<SharedBytes, ReadError> + 'f;
 
-/// Why a spilled value could not be read.
-#[derive(Debug)]
-pub enum ReadError {
-    /// The journal returned an error.
-    Journal(journal::Error),
-    /// The record's checksums match, but the value is not in it.
-    NotThere {
-        /// The record.
-        position: Position,
-    },
-}
-
-impl ReadError {
-    /// Whether the read may succeed later, as after a lack of file descriptors.
-    pub fn is_temporary(&self) -> bool {
-        matches!(self, ReadError::Journal(error) if error.is_temporary())
-    }
-}
-
-impl From<ReadError> for journal::Error {
-    fn from(error: ReadError) -> journal::Error {
-        match error {
-            ReadError::Journal(error) => error,
-            ReadError::NotThere { position } => journal::Error::Visitor { at: position, source: Box::new(error) },
-        }
-    }
-}
-
-impl std::fmt::Display for ReadError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            ReadError::Journal(error) => error.fmt(f),
-            ReadError::NotThere { position } => {
-                write!(f, "the record at {position} does not hold the value its key points at")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ReadError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            ReadError::Journal(error) => Some(error),
-            ReadError::NotThere { .. } => None,
-        }
-    }
-}
-
 /// Reads a spilled value. `Ok(None)` only with `ReadMode::NoWait`, when it is not in the page cache.
 ///
 /// # Cost
@@ -193,18 +147,17 @@ pub fn read_or_stop(journal: &Journal, wanted: &Spilled) -> SharedBytes {
     stop_unless_read(journal, || read(journal, wanted, ReadMode::Wait))
 }
 
-/// Repeats a read during a short lack of file descriptors.
-pub(crate) fn read_patiently<T>(read: impl FnMut() -> Result<T, ReadError>) -> Result<T, ReadError> {
-    env::await_descriptor(read, |read| read.as_ref().is_err_and(ReadError::is_temporary))
-}
-
-/// As [`read_or_stop`], for any read that waits.
-pub(crate) fn stop_unless_read<T>(journal: &Journal, read: impl FnMut() -> Result<Option<T>, ReadError>) -> T {
-    let error = match read_patiently(read) {
-        Ok(Some(image)) => return image,
-        Ok(None) => unreachable!("a waiting read does not give up"),
-        Err(error) => error.into(),
-    };
-    let stopped = journal.stop(error);
-    panic!("a value needed by a batch in progress cannot be read: {stopped}");
+/// Makes the pages of `value` for `reach` resident if they are in the page cache, and returns the others. `key` describes its key.
+pub fn load_pages_now(value: &Value, reach: Reach<'_>, journal: &Journal, key: impl Fn() -> Spilled) -> Vec<Spilled> {
+    let (generation, mut missing) = (journal.generation(), Vec::new());
+    value.load(reach, &mut |pages, at| {
+        if pages.load_now(at) {
+            return true;
+        }
+        let map = value.maps().iter().position(|map| std::ptr::eq(*map, pages)).expect("a collection lists its maps");
+        let ((position, record_bytes), page) = (pages.record_of(at), Some(PageId { map, at, generation }));
+        missing.push(Spilled { position, record_bytes, page, ..key() });
+        false
+    });
+    missing
 }

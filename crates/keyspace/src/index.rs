@@ -641,7 +641,7 @@ impl Drop for Index {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::Home;
+    use crate::home::Home;
     use base::{SharedBytes, TimeMs, Version};
 
     fn meta(expires: Option<TimeMs>, access: u32) -> Meta {

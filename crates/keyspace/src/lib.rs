@@ -28,6 +28,7 @@ pub mod databases;
 pub mod digest;
 pub mod effect;
 pub mod entry;
+pub mod error;
 pub mod events;
 pub mod excerpt;
 pub mod fetch;
@@ -36,6 +37,7 @@ pub mod hash;
 pub mod hashed;
 pub mod hasher;
 pub mod headroom;
+pub mod home;
 pub mod index;
 pub mod key_file;
 pub mod key_set;
@@ -81,9 +83,10 @@ pub mod yielding;
 
 pub use access::AccessClock;
 pub use databases::{BODIES_DB, CATALOG_PARTITION, LIBRARY_DB, LIBRARY_PARTITION, NAMES_DB, PHYSICAL_DB_COUNT};
-pub use entry::Home;
+pub use error::Stop;
 pub use events::Event;
 pub use fetch::Spilled;
+pub use home::Home;
 pub use keyspace::Keyspace;
 pub use limits::{SHARED_BYTES_MIN, STRING_BYTES_MAX};
 pub use moment::{Moment, Shortage};
@@ -92,6 +95,6 @@ pub use share::Share;
 pub use string::Str;
 pub use tx::{
     Begin, BeginError, Bodies, Committed, FoundKey, KeyState, Lookups, Needs, ReplyString, Savepoint, SeparateBodies,
-    Stop, Tx, UndoMemory,
+    Tx, UndoMemory,
 };
 pub use value::{Kind, Value};

@@ -11,7 +11,8 @@
 use crate::databases::{LIBRARY_DB, LIBRARY_PARTITION};
 use crate::effect;
 use crate::entry::{EntryRef, Stored};
-use crate::fetch::{self, ReadError, Spilled};
+use crate::error::ReadError;
+use crate::fetch::{self, Spilled};
 use crate::keyspace::Keyspace;
 use crate::tx::Tx;
 use crate::value::Value;
@@ -83,7 +84,7 @@ impl Tx<'_> {
 mod tests {
     use super::*;
     use crate::effect::{Effect, put_swap};
-    use crate::entry::Home;
+    use crate::home::Home;
     use crate::partition::{Partition, Stamp};
     use base::{DB_COUNT, Reader, TimeMs, Version};
 

@@ -1,17 +1,11 @@
 //! Counts the live bytes of each journal segment: those that are still the home of a value. A merge uses this to choose
 //! a segment. They are counted without compression, because a key does not know the stored size of its value.
 
-use crate::entry::Home;
-use journal::Position;
+use crate::home::{Home, segment_of};
 
 /// Live bytes by segment, ascending. A segment without live bytes is left out and takes no memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LiveBytes(Vec<(u32, u64)>);
-
-/// The segment of a home.
-pub fn segment_of(home: Home) -> u32 {
-    Position::unpack(home.0).segment.0
-}
 
 impl LiveBytes {
     /// The index of `segment`, or where it would be inserted.
@@ -75,6 +69,7 @@ impl LiveBytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use journal::Position;
 
     fn home(segment: u32) -> Home {
         Home(Position { segment: journal::SegmentId(segment), offset: 64 }.pack())

@@ -4,19 +4,18 @@
 //! has that of its map, and a list nothing. A stream has that of its entries, then `image:bytes` without what is in pages, then
 //! that of each group. A Bloom filter has its header, and a string its length.
 
-use crate::fetch::{ReadError, Spilled};
+use crate::error::ReadError;
 use crate::filter::BloomFilter;
 use crate::hash::{self, Hash};
 use crate::list::{self, List};
 use crate::paged_bytes::PagedBytes;
-use crate::pages::{Load, Lost, NameMap, PageId, PageMap, Reach, Rebuild, ranks_between};
+use crate::pages::{Load, Lost, NameMap, PageMap, Reach, Rebuild, ranks_between};
 use crate::set::Set;
 use crate::sorted_set::{self, SortedSet};
 use crate::stream::Stream;
 use crate::value::{Kind, Value};
 use base::codec::put_varint;
 use base::{Reader, Truncated};
-use journal::Journal;
 use smallvec::{SmallVec, smallvec};
 
 impl Value {
@@ -170,22 +169,6 @@ impl Value {
             }
             Kind::Queue | Kind::Run | Kind::Json => return Err(Truncated),
         })
-    }
-
-    /// Makes the pages for `reach` resident if they are in the page cache, and returns the others. `key` describes its key.
-    pub fn load_now(&self, reach: Reach<'_>, journal: &Journal, key: impl Fn() -> Spilled) -> Vec<Spilled> {
-        let (generation, mut missing) = (journal.generation(), Vec::new());
-        self.load(reach, &mut |pages, at| {
-            if pages.load_now(at) {
-                return true;
-            }
-            let map =
-                self.maps().iter().position(|map| std::ptr::eq(*map, pages)).expect("a collection lists its maps");
-            let ((position, record_bytes), page) = (pages.record_of(at), Some(PageId { map, at, generation }));
-            missing.push(Spilled { position, record_bytes, page, ..key() });
-            false
-        });
-        missing
     }
 
     /// Requests the pages that `reach` needs. Does nothing if it does not apply to the type.

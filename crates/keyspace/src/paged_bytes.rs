@@ -6,9 +6,8 @@
 //! head    length:varint                  in a checkpoint
 //! ```
 
-use crate::fetch::ReadError;
+use crate::error::{ReadError, Stop};
 use crate::pages::{Load, MapExcerpt, PageMap, catch_unreadable, ranks_between};
-use crate::tx::Stop;
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 

@@ -69,9 +69,10 @@ pub(crate) use undo::UndoMark;
 pub use window::Window;
 
 use crate::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, TRANSFERS_DB, annotations_db, bodies_db};
-use crate::effect::Effect;
-use crate::entry::{Home, Meta, Payload, Stored};
+use crate::effect::{Applied, Effect};
+use crate::entry::{Meta, Payload, Stored};
 use crate::hasher::hash_bytes;
+use crate::home::Home;
 use crate::index::Index;
 use crate::key_file::Totals;
 use crate::live::LiveBytes;
@@ -117,15 +118,6 @@ pub struct Stamp {
     pub home: Home,
     /// Access clock of the keys it creates or overwrites.
     pub access: u32,
-}
-
-/// What an effect changed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
-    /// New elements (fields of a hash), or 1 for a new key.
-    pub added: u64,
-    /// Removed elements or keys.
-    pub removed: u64,
 }
 
 /// Something that another thread should free.

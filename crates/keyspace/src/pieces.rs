@@ -44,15 +44,16 @@
 //! Invariants: `Db::in_pieces` belongs to a key that was not deleted or replaced since; `written` is at most the length
 //! of the list; at most one value of a database is written in pieces at any time.
 
-use crate::effect::stream::{self as stream_effects, ConsumerName};
-use crate::effect::{self, Effect, FilterChange, Gathered, HashChange, ListChange};
-use crate::entry::{EntryRef, Home, Meta, Stored};
+use crate::effect::stream::ConsumerName;
+use crate::effect::{self, Effect, FilterChange, Gathered, HashChange, ListChange, NAMELESS, stream as stream_effects};
+use crate::entry::{EntryRef, Meta, Stored};
 use crate::filter::{BLOCK_BYTES, BloomFilter};
 use crate::hash::Hash;
 use crate::hasher::hash_bytes;
+use crate::home::Home;
 use crate::list::{End, List};
 use crate::partition::{Partition, Stamp};
-use crate::queue::{Queue, QueueCursor};
+use crate::queue::QueueCursor;
 use crate::set::Set;
 use crate::sorted_set::{Direction, Scored, SortedSet};
 use crate::stream::{Counters, Stream, StreamId};
@@ -60,8 +61,6 @@ use crate::value::{Kind, Value};
 use base::{PartitionId, Reader, TimeMs, Truncated, Version};
 use std::ops::ControlFlow;
 
-/// The placeholder key of the effects in a piece, in database 0. The enclosing checkpoint entry has the real key.
-const NAMELESS: &[u8] = b"";
 /// Limit for the list changes that are buffered for the next piece. If it is exceeded, writing the list starts over.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
@@ -506,22 +505,6 @@ impl Assembly {
     pub(crate) fn finish(mut self) -> Value {
         self.scratch.take_value(0, NAMELESS).map_or_else(|| Value::empty(self.kind), |value| *value)
     }
-}
-
-/// Decodes an image that consists of all pieces of a value.
-///
-/// # Errors
-/// The bytes are not pieces of such a value.
-pub(crate) fn assemble(kind: Kind, image: &[u8]) -> Result<Value, Truncated> {
-    let mut assembly = Assembly::new(kind)?;
-    assembly.add(image)?;
-    Ok(assembly.finish())
-}
-
-/// Writes a queue as one piece.
-pub(crate) fn put_whole_queue(queue: &Queue, out: &mut Vec<u8>) {
-    let is_last = QueueCursor::new(queue).put_piece(queue, usize::MAX, out);
-    assert!(is_last, "a piece without a limit holds everything");
 }
 
 #[cfg(test)]

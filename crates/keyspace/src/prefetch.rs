@@ -264,7 +264,7 @@ impl Partition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::Home;
+    use crate::home::Home;
     use crate::partition::Stamp;
     use base::{TimeMs, Version};
 

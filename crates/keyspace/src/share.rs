@@ -11,7 +11,8 @@
 use crate::batch::{self, Batch};
 use crate::databases::{CATALOG_DB, CATALOG_PARTITION, LIBRARY_DB, annotations_db, bodies_db};
 use crate::effect::Effect;
-use crate::entry::{Home, Meta, Payload, Stored};
+use crate::entry::{Meta, Payload, Stored};
+use crate::home::Home;
 use crate::keyspace::Keyspace;
 use crate::partition::Partition;
 use crate::size::KeptSize;

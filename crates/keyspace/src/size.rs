@@ -71,14 +71,6 @@ impl KeptSize {
     }
 }
 
-impl Value {
-    /// The part of its memory that another entry counts. Otherwise a queue would grow when the bodies of its jobs spill.
-    #[inline]
-    pub(crate) fn uncounted_bytes(&self) -> usize {
-        if let Value::Queue(queue) = self { queue.repeated_bytes() } else { 0 }
-    }
-}
-
 impl Entry {
     /// What its value counts, if that is boxed while it is in memory.
     fn boxed_bytes(&self) -> Option<usize> {

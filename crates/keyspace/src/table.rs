@@ -37,6 +37,11 @@ pub const CURSOR_BITS: u32 = 40;
 pub(crate) const POINT_END: u64 = 1 << CURSOR_BITS;
 
 const BUCKET_SLOTS: usize = 7;
+
+/// The low bits of a slot, which usually are an address.
+pub const POINTER_BITS: u32 = 48;
+/// Selects those bits.
+pub const POINTER_MASK: u64 = (1 << POINTER_BITS) - 1;
 const CHILD_SLOT: usize = 6;
 const CHUNK_BITS: usize = 7;
 const CHUNK_BUCKETS: usize = 1 << CHUNK_BITS;
@@ -519,7 +524,7 @@ impl Table {
         let mut moved_count = 0;
         self.empty_chain(index, |_, slot| {
             // A slot is usually an address, and `hash_of` reads from it.
-            base::prefetch::prefetch(crate::entry::Slot(slot).address());
+            base::prefetch::prefetch(std::ptr::without_provenance::<u8>((slot & POINTER_MASK) as usize));
             if let Some(free) = moved.get_mut(moved_count) {
                 *free = slot;
                 moved_count += 1;

@@ -78,14 +78,16 @@ use self::parts::{Part, Parts};
 use crate::access::AccessClock;
 use crate::databases::{LIBRARY_PARTITION, annotations_db};
 use crate::effect;
-use crate::effect::Effect;
-use crate::entry::{EntryRef, Home, Stored};
+use crate::effect::{Applied, Effect};
+use crate::entry::{EntryRef, Stored};
+use crate::error::{Stop, read_patiently};
 use crate::events::{Event, Interests, Notice};
 use crate::fetch::{self, Spilled};
 use crate::hashed::KeyCursor;
+use crate::home::Home;
 use crate::index::Purpose;
 use crate::keyspace::Keyspace;
-use crate::partition::{Applied, Partition, Stamp, has_expired};
+use crate::partition::{Partition, Stamp, has_expired};
 use crate::table::Place;
 use crate::value::{Kind, Value};
 use crate::waiting::Ready;
@@ -93,17 +95,6 @@ use base::{DbId, PartitionId, Reader, TimeMs, Version};
 use journal::{Journal, Position, ReadMode};
 use std::ops::ControlFlow;
 use std::sync::Arc;
-
-/// Why a value cannot be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
-    /// The key holds another type.
-    WrongType,
-    /// The value is spilled. Fetch it and run the command again; see [`Tx::take_spilled`].
-    Spilled,
-    /// The value is spilled and cannot be read back. Nothing was changed, or the changes can be undone.
-    Unreadable,
-}
 
 /// The location of a key in a locked partition. Valid until the next change.
 #[derive(Clone, Copy, Debug)]
@@ -572,7 +563,7 @@ impl<'a> Tx<'a> {
         let image = if self.has_changes() && !self.is_undoable {
             fetch::read_or_stop(self.journal, &wanted)
         } else {
-            let read = fetch::read_patiently(|| fetch::read(self.journal, &wanted, ReadMode::Wait)).ok().flatten();
+            let read = read_patiently(|| fetch::read(self.journal, &wanted, ReadMode::Wait)).ok().flatten();
             if read.is_none() && self.is_undoable {
                 self.rare().has_met_damage = true;
             }

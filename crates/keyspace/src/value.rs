@@ -2,12 +2,10 @@
 //!
 //! This file also encodes their images, the serialized form of a value in the journal and in checkpoints.
 
-use crate::entry::Stored;
 use crate::filter::BloomFilter;
 use crate::hash::Hash;
 use crate::list::List;
 use crate::paged_bytes::PagedBytes;
-use crate::pieces;
 use crate::queue::Queue;
 use crate::run::Run;
 use crate::set::Set;
@@ -199,6 +197,12 @@ impl Value {
             }
     }
 
+    /// The part of its memory that another entry counts. Otherwise a queue would grow when the bodies of its jobs spill.
+    #[inline]
+    pub(crate) fn uncounted_bytes(&self) -> usize {
+        if let Value::Queue(queue) = self { queue.repeated_bytes() } else { 0 }
+    }
+
     /// Number of parts that are freed one by one; 1 for a string.
     pub fn element_count(&self) -> usize {
         match self {
@@ -238,7 +242,7 @@ impl Value {
             Value::Set(set) => set.encode(out),
             Value::SortedSet(set) => set.encode(out),
             Value::Stream(stream) => stream.encode(out),
-            Value::Queue(queue) => pieces::put_whole_queue(queue, out),
+            Value::Queue(queue) => queue.encode(out),
             Value::Run(run) => out.extend_from_slice(run.image()),
             Value::Json(text) => out.extend_from_slice(text),
             Value::Bloom(filter) => filter.encode(out),
@@ -257,26 +261,11 @@ impl Value {
             Kind::Set => Value::Set(Set::decode(image)?),
             Kind::SortedSet => Value::SortedSet(SortedSet::decode(image).map_err(|_| Truncated)?),
             Kind::Stream => Value::Stream(Box::new(Stream::decode(image)?)),
-            Kind::Queue => pieces::assemble(kind, image)?,
+            Kind::Queue => Value::Queue(Box::new(Queue::decode(image)?)),
             Kind::Run => Value::Run(Box::new(Run::decode(image)?)),
             Kind::Json => Value::Json(image.into()),
             Kind::Bloom => Value::Bloom(Box::new(BloomFilter::decode(image)?)),
         })
-    }
-}
-
-impl Stored<'_> {
-    /// As [`Value::encode_image`].
-    ///
-    /// # Panics
-    /// If the value is spilled.
-    pub(crate) fn encode_image(self, out: &mut Vec<u8>) {
-        match self {
-            Stored::Inline(bytes) => out.extend_from_slice(bytes),
-            Stored::Int(number) => out.extend_from_slice(&base::number::format_i64(number)),
-            Stored::Boxed(value) => value.encode_image(out),
-            Stored::Spilled => unreachable!("a value is read before it is encoded"),
-        }
     }
 }
 

@@ -20,7 +20,7 @@ use super::report::Report;
 use super::tally::{Difference, Tally, differences};
 use base::PartitionId;
 use keyspace::checksums::{KeyChecksum, KeyId, POSITION_END, scheme};
-use keyspace::fetch::ReadError;
+use keyspace::error::ReadError;
 use net::handshake::{self, Credentials, Purpose};
 use net::stream::Stream;
 use net::tasks::Results;

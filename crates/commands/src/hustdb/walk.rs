@@ -32,7 +32,7 @@ use engine::touches::{Dbs, Touches};
 use keyspace::annotations::decode_version;
 use keyspace::databases::annotations_db;
 use keyspace::entry::{EntryRef, Stored};
-use keyspace::fetch::ReadError;
+use keyspace::error::ReadError;
 use keyspace::partition::{Window, has_expired};
 use keyspace::{Kind, Partition, Share, Spilled, Value};
 use std::ops::{ControlFlow, Range};

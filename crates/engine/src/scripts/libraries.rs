@@ -21,7 +21,7 @@ use crate::scripts::cache::next_stamp;
 use crate::scripts::declared_keys::Locks;
 use crate::scripts::run::load_library;
 use journal::{Journal, Position};
-use keyspace::fetch::ReadError;
+use keyspace::error::ReadError;
 use keyspace::{Keyspace, LIBRARY_PARTITION, library};
 use script::{LibraryFunction, library_header};
 use std::collections::{BTreeMap, HashMap};

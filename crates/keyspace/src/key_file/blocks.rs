@@ -16,7 +16,7 @@
 //! the file's ID, the block's offset, its lengths and its data. So it holds only at its own place.
 
 use crate::checkpoint::{Damage, Refusal};
-use crate::fetch::ReadError;
+use crate::error::ReadError;
 use base::checksum::{crc32c, crc32c_of};
 use env::{File, ReadMode};
 use std::borrow::Cow;

@@ -10,7 +10,8 @@
 
 use super::NEVER;
 use crate::effect::{put_expires, read_expires};
-use crate::entry::{EntryRef, Home, Meta, Payload};
+use crate::entry::{EntryRef, Meta, Payload};
+use crate::home::Home;
 use crate::size::KeptSize;
 use crate::value::{Kind, Value, read_kind};
 use base::codec::{put_bytes, put_varint};

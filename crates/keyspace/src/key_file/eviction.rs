@@ -9,7 +9,7 @@
 
 use super::{Merge, can_be_cold};
 use crate::access::AccessClock;
-use crate::fetch::ReadError;
+use crate::error::ReadError;
 use crate::keyspace::Keyspace;
 use crate::partition::{Partition, Pass};
 use crate::pieces::PieceLimits;

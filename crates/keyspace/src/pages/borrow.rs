@@ -6,7 +6,7 @@
 use super::directory::At;
 use super::map::PageMap;
 use super::page::{Element, Page};
-use crate::entry::Home;
+use crate::home::Home;
 use elsa::FrozenVec;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

@@ -12,7 +12,7 @@
 use super::directory::{At, Slot};
 use super::map::PageMap;
 use super::page::Page;
-use crate::entry::Home;
+use crate::home::Home;
 use crate::value::{Kind, Value};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
@@ -134,7 +134,7 @@ impl PageRange {
 }
 
 impl PageMap {
-    /// See [`Partition::forget_bases`](crate::Partition::forget_bases).
+    /// Has the changed pages whose base is at a selected position written whole.
     pub(crate) fn forget_bases(&mut self, is_selected: impl Fn(Position) -> bool) {
         let needs_it =
             |slot: &Slot| !slot.home.is_known() && slot.base.is_known() && is_selected(Position::unpack(slot.base.0));

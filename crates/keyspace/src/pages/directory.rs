@@ -11,8 +11,8 @@
 use super::footprint::{Retained, block_bytes};
 use super::page::Page;
 use super::pager::Pager;
-use crate::entry::Home;
-use crate::fetch::ReadError;
+use crate::error::ReadError;
+use crate::home::Home;
 use journal::Position;
 use std::cell::Cell;
 use std::ops::Deref;

@@ -6,7 +6,7 @@ use super::directory::Slot;
 use super::map::PageMap;
 use super::page::Element;
 use super::pager::{Pager, SegmentPin};
-use crate::fetch::{ReadError, read_patiently};
+use crate::error::{ReadError, read_patiently};
 use base::Wait;
 use journal::{Position, ReadMode};
 use std::collections::VecDeque;

@@ -18,7 +18,7 @@ use super::directory::{At, BRANCH_SLOTS_MAX, Bound, Branch, Slot};
 use super::page::{Element, Page};
 use super::pager::Pager;
 use super::residence::Sequence;
-use crate::entry::Home;
+use crate::home::Home;
 use std::cell::{Cell, OnceCell};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;

@@ -8,9 +8,10 @@
 use super::directory::Slot;
 use super::page::Page;
 use super::record::{read_page, whole_record_bytes};
-use crate::fetch::ReadError;
+use crate::error::ReadError;
 use crate::headroom::Headroom;
-use crate::live::{LiveBytes, segment_of};
+use crate::home::segment_of;
+use crate::live::LiveBytes;
 use base::{PartitionId, TimeMs, Version};
 use journal::{Appended, Journal, Position, ReadMode, RecordHead, RecordKind, Reserve};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};

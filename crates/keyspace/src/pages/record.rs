@@ -8,8 +8,8 @@
 //!
 //! Deliberately not here: elements and changes (`page.rs`), and when a page gets a delta (`map.rs`).
 
-use crate::entry::Home;
-use crate::fetch::ReadError;
+use crate::error::ReadError;
+use crate::home::Home;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, SharedBytes};
 use journal::{Position, ReadNow, RecordKind};

@@ -5,7 +5,7 @@
 use super::directory::At;
 use super::map::PageMap;
 use super::page::Element;
-use crate::fetch::ReadError;
+use crate::error::ReadError;
 use journal::{Error, ReadMode};
 use std::ops::ControlFlow;
 

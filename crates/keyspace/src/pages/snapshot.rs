@@ -13,7 +13,7 @@ use super::directory::{Bound, Slot, Slots};
 use super::map::PageMap;
 use super::page::Page;
 use super::pager::Pager;
-use crate::entry::Home;
+use crate::home::Home;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use std::collections::{BTreeMap, VecDeque};

@@ -6,8 +6,7 @@
 use super::directory::At;
 use super::map::PageMap;
 use super::page::Page;
-use crate::fetch::{read_patiently, stop_unless_read};
-use crate::tx::Stop;
+use crate::error::{Stop, read_patiently, stop_unless_read};
 use base::Wait;
 use journal::ReadMode;
 use std::cell::Cell;
@@ -36,7 +35,7 @@ impl PageMap {
     /// Reads a page. Returns `None` only inside [`catch_unreadable`].
     ///
     /// # Panics
-    /// As [`crate::fetch::read_or_stop`].
+    /// As [`stop_unless_read`].
     #[cold]
     pub(super) fn try_read(&self, at: At) -> Option<Page> {
         let read = || env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait));

@@ -13,8 +13,9 @@
 
 use super::{Db, Partition, SavedAccess};
 use crate::checkpoint::Header;
-use crate::entry::{Entry, Home, Meta, Payload};
+use crate::entry::{Entry, Meta, Payload};
 use crate::hasher::hash_bytes;
+use crate::home::Home;
 use crate::index::Index;
 use crate::key_file::{FileList, Files, KeyFile, Totals};
 use crate::size::KeptSize;

@@ -2,8 +2,9 @@
 //! it.
 
 use super::{Expiring, Partition, Stamp, next_field_expiry};
-use crate::entry::{Home, Meta, Payload, Stored};
+use crate::entry::{Meta, Payload, Stored};
 use crate::hasher::hash_bytes;
+use crate::home::Home;
 use crate::value::{Kind, Value};
 use base::{TimeMs, Version};
 

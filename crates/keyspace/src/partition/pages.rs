@@ -5,9 +5,11 @@
 //! Invariant: `paged_keys` has the key of every paged collection. A key that is no longer one is removed when a walk reaches it.
 
 use super::Partition;
-use crate::entry::{Home, Payload, Stored};
-use crate::fetch::{ReadError, Spilled};
+use crate::entry::{Payload, Stored};
+use crate::error::ReadError;
+use crate::fetch::Spilled;
 use crate::hasher::hash_bytes;
+use crate::home::Home;
 use crate::pages::{At, Hand, PageId, PageMap};
 use crate::value::Value;
 use base::TimeMs;

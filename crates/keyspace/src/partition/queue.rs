@@ -2,17 +2,17 @@
 
 use super::{Applied, Partition, Stamp};
 use crate::databases::bodies_db;
-use crate::effect::queue::{QueueChange, RemovalReason};
+use crate::effect::queue::QueueChange;
 use crate::entry::Stored;
-use crate::queue::{JobNumber, Outcome, Queue, SharedBodyId};
+use crate::queue::{JobNumber, Queue, SharedBodyId};
 use crate::value::{Kind, Value};
 use std::collections::BTreeMap;
 
 impl Partition {
     pub(super) fn change_queue(&mut self, db: u8, key: &[u8], change: &QueueChange<'_>, stamp: &Stamp) -> Applied {
         self.has_queues = true;
-        if let QueueChange::Bodies { priority, string, first, last } = *change {
-            self.move_bodies(db, key, |queue| queue.move_bodies(priority, string, first, last));
+        if let QueueChange::Bodies { .. } = change {
+            self.move_bodies(db, key, change);
             return Applied::default();
         }
         if !self.waiting.is_empty() {
@@ -25,7 +25,7 @@ impl Partition {
         }
         let (applied, unneeded, released) =
             self.with_collection(db, key, Kind::Queue, change.creates(), stamp, |value| match value {
-                Value::Queue(queue) => (apply(queue, change), queue.take_unneeded(), queue.take_released()),
+                Value::Queue(queue) => (change.apply(queue), queue.take_unneeded(), queue.take_released()),
                 _ => Default::default(),
             });
         self.note_unneeded(db, unneeded);
@@ -34,13 +34,13 @@ impl Partition {
     }
 
     /// Moving bodies changes nothing that a client can see, so the key keeps its version.
-    fn move_bodies(&mut self, db: u8, key: &[u8], change: impl FnOnce(&mut Queue)) {
+    fn move_bodies(&mut self, db: u8, key: &[u8], change: &QueueChange<'_>) {
         let Some(place) = self.find_resident(db, key) else { return };
         let index = &mut self.dbs[usize::from(db)].index;
         if index.entry(place).is_boxed() {
             index.change_value(place, |value| {
                 if let Value::Queue(queue) = value {
-                    change(queue);
+                    change.apply(queue);
                 }
             });
         }
@@ -153,40 +153,36 @@ impl Partition {
     }
 }
 
-/// Counters are incremented as the effect says, even if its jobs are absent, because a replay may start from a fuzzy
-/// checkpoint.
-fn apply(queue: &mut Queue, change: &QueueChange<'_>) -> Applied {
-    match change {
-        QueueChange::Add(job) => return Applied { added: u64::from(queue.add(job)), removed: 0 },
-        QueueChange::Lease { is_new, worker, until, jobs } => {
-            if *is_new {
-                queue.counters_mut().delivered += jobs.count();
-            }
-            jobs.leased().for_each(|(number, attempts)| queue.lease(number, worker, *until, attempts));
-        }
-        QueueChange::Move { jobs } => {
-            jobs.moved().for_each(|(number, state, failure)| queue.settle(number, state, &failure));
-        }
-        QueueChange::Remove { why, jobs } => {
-            match why {
-                RemovalReason::Done => queue.counters_mut().acknowledged += jobs.count(),
-                RemovalReason::Forwarded => queue.counters_mut().buried += jobs.count(),
-                RemovalReason::Deleted | RemovalReason::Expired => {}
-            }
-            return Applied { added: 0, removed: jobs.numbers().map(|number| u64::from(queue.remove(number))).sum() };
-        }
-        QueueChange::Key { name, holder: Some((number, until)) } => queue.hold_key(name, *number, *until),
-        QueueChange::Key { name, holder: None } => queue.free_key(name),
-        QueueChange::DeadTo(target) => queue.set_dead_to(target),
-        QueueChange::Repeat { name, repeat } => queue.set_repeat(name, repeat.clone()),
-        QueueChange::NextRun { name, next } => queue.set_next_run(name, *next),
-        QueueChange::Settings(settings) => queue.set_settings(*settings),
-        QueueChange::Result { number, outcome, until, bytes } => {
-            queue.counters_mut().acknowledged += u64::from(*outcome == Outcome::Done);
-            queue.put_result(*number, *outcome, bytes, *until);
-        }
-        QueueChange::Counters(counters) => queue.set_counters(*counters),
-        QueueChange::Bodies { .. } => unreachable!("bodies are moved without a new version"),
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::effect::Effect;
+    use crate::effect::queue::{RemovalReason, put_add, put_remove};
+    use crate::queue::{JobOptions, NewJob};
+    use base::{PartitionId, Reader, TimeMs, Version};
+
+    #[test]
+    fn a_key_with_an_empty_queue_is_deleted() {
+        let mut partition = Partition::new(PartitionId(0));
+        let change = |partition: &mut Partition, version, write: &dyn Fn(&mut Vec<u8>)| {
+            let mut bytes = Vec::new();
+            write(&mut bytes);
+            let (db, effect) = Effect::decode(&mut Reader::new(&bytes)).expect("written here");
+            let stamp = Stamp { version: Version(version), time: TimeMs(0), home: crate::Home::NONE, access: 0 };
+            partition.apply(db, &effect, &stamp).expect("written here");
+        };
+        let job = NewJob {
+            number: JobNumber(1),
+            priority: 0,
+            added_at: TimeMs(0),
+            options: JobOptions::default(),
+            body: b"body",
+        };
+        change(&mut partition, 1, &|out| put_add(out, 0, b"q", &job));
+        assert!(partition.find(0, b"q").is_some());
+        change(&mut partition, 2, &|out| {
+            put_remove(out, 0, b"q", RemovalReason::Done, &[JobNumber(1)]);
+        });
+        assert!(partition.find(0, b"q").is_none());
     }
-    Applied::default()
 }

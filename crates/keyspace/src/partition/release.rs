@@ -7,9 +7,10 @@
 
 use super::{Applied, Partition, Stamp, bytes_to_page};
 use crate::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT};
-use crate::entry::{Home, Payload};
+use crate::entry::Payload;
 use crate::hash::{self, Hash};
 use crate::headroom::Headroom;
+use crate::home::Home;
 use crate::list::{self, List};
 use crate::pages::{NameMap, PAGE_COUNT_MIN, PageMap, PageWriter};
 use crate::set::Set;

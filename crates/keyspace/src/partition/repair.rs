@@ -5,10 +5,11 @@
 //! Invariant: only [`Partition::discard_value`] changes anything that a command can see.
 
 use super::{Partition, Stamp};
-use crate::entry::{Home, Stored};
+use crate::entry::Stored;
+use crate::error::Stop;
 use crate::fetch::Spilled;
+use crate::home::Home;
 use crate::pages::{PageId, PageRange, PageWriter, catch_unreadable};
-use crate::tx::Stop;
 use crate::value::{Kind, Value};
 use base::number::format_i64;
 use base::{TimeMs, Version};

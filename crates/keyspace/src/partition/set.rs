@@ -2,7 +2,6 @@
 
 use super::{Applied, Partition, Stamp};
 use crate::effect::SetChange;
-use crate::pages::NameOrder;
 use crate::value::{Kind, Value};
 use base::Truncated;
 
@@ -22,22 +21,8 @@ impl Partition {
             SetChange::Remove(_) => false,
         };
         Ok(self.with_collection(db, key, Kind::Set, creates, stamp, |value| {
-            let mut applied = Applied::default();
-            let Value::Set(set) = value else { return applied };
-            let order = NameOrder::of(set.paged());
-            match change {
-                SetChange::Add(members) => {
-                    order.each(members.names(), |member| member, |member| applied.added += u64::from(set.add(member)));
-                }
-                SetChange::Remove(members) => {
-                    order.each(
-                        members.names(),
-                        |member| member,
-                        |member| applied.removed += u64::from(set.remove(member)),
-                    );
-                }
-            }
-            applied
+            let Value::Set(set) = value else { return Applied::default() };
+            change.apply(set)
         }))
     }
 }

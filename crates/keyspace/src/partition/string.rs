@@ -3,7 +3,8 @@
 //! A string that is the canonical form of an integer is stored as the integer. Changing such a number is a put.
 
 use super::{Applied, Partition, Stamp};
-use crate::entry::{Home, Payload, Stored};
+use crate::entry::{Payload, Stored};
+use crate::home::Home;
 use crate::limits::{SHARED_BYTES_MIN, STRING_BYTES_MAX};
 use crate::table::Place;
 use crate::value::{Kind, Value};

@@ -13,8 +13,9 @@
 
 use super::{Applied, Garbage, Partition, Stamp};
 use crate::databases::TRANSFERS_DB;
-use crate::entry::{Home, Payload, Stored};
+use crate::entry::{Payload, Stored};
 use crate::hasher::hash_bytes;
+use crate::home::Home;
 use crate::pages::{Rebuild, Snapshot};
 use crate::value::{Kind, Value, read_kind};
 use base::codec::put_bytes;

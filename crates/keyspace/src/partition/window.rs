@@ -4,7 +4,7 @@
 
 use super::{Db, Partition};
 use crate::entry::EntryRef;
-use crate::fetch::ReadError;
+use crate::error::ReadError;
 use crate::hasher::hash_bytes;
 use crate::index::{Copies, Index};
 use crate::key_file::Merge;

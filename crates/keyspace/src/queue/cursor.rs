@@ -5,11 +5,8 @@
 //! ```
 
 use super::{Body, Counters, Failure, Holder, Job, JobNumber, JobState, Queue};
-use crate::effect::queue as effects;
+use crate::effect::{NAMELESS, queue as effects};
 use std::ops::Bound;
-
-/// The placeholder key of the effects in a piece, in database 0; see `pieces.rs`.
-const NAMELESS: &[u8] = b"";
 
 /// Where the next piece of a queue starts.
 pub(crate) struct QueueCursor {

@@ -32,6 +32,7 @@ mod added;
 mod bodies;
 mod cursor;
 mod id;
+mod image;
 mod lane;
 mod options;
 mod overdue;
@@ -138,7 +139,7 @@ pub struct Failure<'a> {
 pub enum Body<'a> {
     /// In the queue.
     Here(&'a [u8]),
-    /// In the string with this name; see [`Tx::queue_with_bodies`](crate::Tx::queue_with_bodies).
+    /// In the string with this name; see `Tx::queue_with_bodies`.
     In(JobNumber),
 }
 

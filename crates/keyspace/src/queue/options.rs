@@ -13,7 +13,7 @@
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated};
 
-/// Identifies a body that several jobs share; see [`Tx::share_body`](crate::Tx::share_body). IDs are never reused.
+/// Identifies a body that several jobs share; see `Tx::share_body`. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SharedBodyId(pub(crate) u64);
 

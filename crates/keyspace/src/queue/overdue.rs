@@ -44,7 +44,7 @@ impl Queue {
 
     /// Writes at most `limit` expiries of jobs and as many other changes that are due at `now`, as effects on the queue `key`. Returns how many are due.
     /// New runs of cron jobs get their numbers from `next_number`. Jobs in the state `Leaving` are skipped, because
-    /// moving them needs the other queue ([`Tx::queue_forward`](crate::Tx::queue_forward)).
+    /// moving them needs the other queue (`Tx::queue_forward`).
     pub fn put_overdue(
         &self,
         now: TimeMs,

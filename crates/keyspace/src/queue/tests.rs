@@ -3,10 +3,9 @@
 use super::*;
 use crate::effect::Effect;
 use crate::effect::queue::{QueueChange, RemovalReason};
-use crate::partition::{Partition, Stamp};
 use crate::random::Random;
 use crate::value::{Kind, Value};
-use base::{PartitionId, Reader, Version};
+use base::Reader;
 
 #[derive(Clone, Debug, PartialEq)]
 struct ModelJob {
@@ -189,24 +188,6 @@ fn a_key_is_free_when_its_job_is_gone_unless_it_is_held_longer() {
     queue.free_key(b"long");
     assert!(queue.is_blank());
     assert_eq!(queue.other_bytes, 0, "what is taken is given back");
-}
-
-#[test]
-fn a_key_with_an_empty_queue_is_deleted() {
-    let mut partition = Partition::new(PartitionId(0));
-    let change = |partition: &mut Partition, version, write: &dyn Fn(&mut Vec<u8>)| {
-        let mut bytes = Vec::new();
-        write(&mut bytes);
-        let (db, effect) = Effect::decode(&mut Reader::new(&bytes)).expect("written here");
-        let stamp = Stamp { version: Version(version), time: TimeMs(0), home: crate::Home::NONE, access: 0 };
-        partition.apply(db, &effect, &stamp).expect("written here");
-    };
-    change(&mut partition, 1, &|out| crate::effect::queue::put_add(out, 0, b"q", &job(1, b"body")));
-    assert!(partition.find(0, b"q").is_some());
-    change(&mut partition, 2, &|out| {
-        crate::effect::queue::put_remove(out, 0, b"q", RemovalReason::Done, &[JobNumber(1)]);
-    });
-    assert!(partition.find(0, b"q").is_none());
 }
 
 #[test]

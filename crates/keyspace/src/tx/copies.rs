@@ -10,8 +10,9 @@
 use super::{BEGINNING, Stop, Tx};
 use crate::databases::{LIBRARY_DB, annotations_db};
 use crate::effect::{Effect, put_expires, read_expires};
-use crate::entry::{Home, Stored};
+use crate::entry::Stored;
 use crate::events::Notice;
+use crate::home::Home;
 use crate::partition::{Stamp, has_expired};
 use crate::value::read_kind;
 use base::codec::{put_bytes, put_varint};

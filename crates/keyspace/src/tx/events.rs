@@ -3,9 +3,9 @@
 
 use super::{FoundKey, Tx};
 use crate::databases::LIBRARY_DB;
-use crate::effect::{Effect, HashChange};
+use crate::effect::{Applied, Effect, HashChange};
 use crate::events::{CommitReport, Event, KeyEvent, Message, Notice, RecordId};
-use crate::partition::{Applied, has_expired};
+use crate::partition::has_expired;
 use base::{DbId, Reader};
 use journal::Position;
 use smallvec::SmallVec;

@@ -2,6 +2,7 @@
 
 use super::{FoundKey, Stop, Tx};
 use crate::entry::Stored;
+use crate::fetch::load_pages_now;
 use crate::pages::Reach;
 use crate::value::Value;
 
@@ -93,7 +94,7 @@ impl Tx<'_> {
 
     pub(super) fn read_ahead_in(&mut self, found: FoundKey, reach: Reach<'_>) {
         let Stored::Boxed(value) = self.entry(found).stored() else { return };
-        for wanted in value.load_now(reach, self.journal, || self.spilled_at(found)) {
+        for wanted in load_pages_now(value, reach, self.journal, || self.spilled_at(found)) {
             let requested = &mut self.rare().missing;
             if !requested.contains(&wanted) {
                 requested.push(wanted);

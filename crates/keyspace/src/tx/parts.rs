@@ -8,7 +8,7 @@ use super::commit::{append_detached_or_stop, append_or_stop};
 use super::{BeginError, Needs};
 use crate::batch;
 use crate::effect::{self, Effect};
-use crate::entry::Home;
+use crate::home::Home;
 use crate::keyspace::Keyspace;
 use crate::partition::{Partition, Stamp};
 use crate::table::Place;

@@ -9,7 +9,9 @@ use base::{PartitionId, Version};
 use journal::{Position, ReadMode};
 use keyspace::checksums::{KeyChecksum, KeyId, Listed, ValueChecksum};
 use keyspace::entry::Stored;
-use keyspace::fetch::{self, ReadError};
+use keyspace::error::ReadError;
+use keyspace::fetch;
+use keyspace::fetch::load_pages_now;
 use keyspace::{Spilled, Value};
 use parking_lot::MutexGuard;
 use std::ops::Range;
@@ -91,7 +93,8 @@ impl Node {
             if let Stored::Boxed(value) = entry.stored()
                 && !std::mem::take(&mut has_fetched)
             {
-                let missing = value.load_now(checksum.reach(value), &self.journal, || partition.wanted(key.db, &entry));
+                let missing =
+                    load_pages_now(value, checksum.reach(value), &self.journal, || partition.wanted(key.db, &entry));
                 if !missing.is_empty() {
                     MutexGuard::unlock_fair(partition);
                     missing.iter().try_for_each(|page| self.fetch_blocking(page))?;

@@ -9,6 +9,7 @@ use engine::run::{Engine, Ran, Retry, Scratch, resolve, run};
 use engine::session::Session;
 use env::{Clock, Disk, Entropy};
 use journal::{Position, ReadMode, SEGMENT_BYTES_MIN, SyncMode};
+use keyspace::error::ReadError;
 use keyspace::pieces::PieceLimits;
 use keyspace::{Partition, Spilled, fetch};
 use node::gate::GateError;
@@ -196,7 +197,7 @@ impl Rig {
     }
 
     /// As [`Rig::dump`], with an error if a value cannot be read.
-    pub fn try_dump(&self) -> Result<String, fetch::ReadError> {
+    pub fn try_dump(&self) -> Result<String, ReadError> {
         let mut fetch = |wanted: &Spilled| match fetch::read(&self.node.journal, wanted, ReadMode::Wait) {
             Ok(image) => Ok(image.expect("a waiting read does not give up")),
             Err(error) => Err(error),
@@ -250,7 +251,7 @@ impl Connection {
     }
 
     /// The server's reply when a spilled value cannot be read.
-    fn unfetched(&mut self, args: &Args<'_>, error: &fetch::ReadError) -> Answer {
+    fn unfetched(&mut self, args: &Args<'_>, error: &ReadError) -> Answer {
         let resolved = resolve(table(), args).expect("it ran before");
         self.scratch.resumed = None;
         let error = engine::run::unfetched(&mut self.session, resolved, error);

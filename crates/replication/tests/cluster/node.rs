@@ -14,7 +14,8 @@ use journal::{Journal, Options, Position, Record, RecordHead, RecordKind, Reserv
 use keyspace::batch::{self, Batch};
 use keyspace::checkpoint::{self, BlockWriter, Header};
 use keyspace::entry::Stored;
-use keyspace::fetch::{ReadError, read};
+use keyspace::error::ReadError;
+use keyspace::fetch::read;
 use keyspace::list::End;
 use keyspace::names::BlobFileChanges;
 use keyspace::pieces::PieceLimits;

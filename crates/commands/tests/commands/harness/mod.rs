@@ -20,6 +20,7 @@ use env::{Clock, Disk};
 use journal::{Journal, Options, Position, ReadMode, Record, RecordHead, SEGMENT_BYTES_MIN, SyncMode};
 use keyspace::access::AccessClock;
 use keyspace::databases::annotations_db;
+use keyspace::error::ReadError;
 use keyspace::events::Interests;
 use keyspace::headroom::Formats;
 use keyspace::key_file::{self, Eviction, KeyStore};
@@ -369,7 +370,7 @@ impl Node {
         }
     }
 
-    fn fetch(&self, wanted: &keyspace::Spilled) -> Result<(), fetch::ReadError> {
+    fn fetch(&self, wanted: &keyspace::Spilled) -> Result<(), ReadError> {
         if wanted.is_key() {
             return Ok(self.keyspace.lock(wanted.partition).load_for_retry(wanted.db, &wanted.key, ReadMode::Wait)?);
         }

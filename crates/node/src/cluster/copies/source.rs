@@ -12,6 +12,7 @@ use base::{PartitionId, Version};
 use env::Clock;
 use journal::{Position, ReadMode, RecordHead, RecordKind, Reserve};
 use keyspace::entry::Stored;
+use keyspace::error::ReadError;
 use keyspace::pages::PageRange;
 use keyspace::partition::PagingStep;
 use keyspace::reserve::Claim;
@@ -141,7 +142,7 @@ impl Node {
     fn read_copy(&self, wanted: &Spilled) -> Result<base::SharedBytes, NoCopy> {
         match fetch::read(&self.journal, wanted, ReadMode::Wait) {
             Ok(Some(image)) => Ok(image),
-            Err(fetch::ReadError::Journal(journal::Error::Corrupt { .. })) => Err(NoCopy::Damaged),
+            Err(ReadError::Journal(journal::Error::Corrupt { .. })) => Err(NoCopy::Damaged),
             // Compaction has moved it.
             _ => Err(NoCopy::Changed),
         }
