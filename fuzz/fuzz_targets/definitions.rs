@@ -13,7 +13,7 @@ mod acl {
     mod vhosts;
 
     pub use amqp::{AmqpGrants, TopicGrant, VhostGrant};
-    pub use keyspace::databases::TOPOLOGY_KEY;
+    pub use values::databases::TOPOLOGY_KEY;
     pub use vhosts::{VHOST_PREFIX, split_vhost};
 }
 

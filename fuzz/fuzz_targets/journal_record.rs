@@ -13,13 +13,13 @@ use journal::{
     repair, segment_path,
 };
 use keyspace::batch::{Batch, batches};
-use keyspace::error::ReadError;
 use keyspace::partition::Stamp;
 use keyspace::{Home, Partition, Spilled};
 use libfuzzer_sys::fuzz_target;
 use sim::{SimClock, SimDisk};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use values::error::ReadError;
 
 const PARTITION: PartitionId = PartitionId(3);
 const ACCESS: u32 = 1;

@@ -6,7 +6,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::run::Resolved;
 use crate::spec::{Flags, Group, Scope};
-use keyspace::databases::TOPOLOGY_KEY;
+use values::databases::TOPOLOGY_KEY;
 
 const DECLARED: Error = Error::text("WRONGTYPE Operation against a key that AMQP has declared");
 

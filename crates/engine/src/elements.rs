@@ -6,9 +6,9 @@ use crate::spec::{Flags, Group, Keys, Scope, Spec};
 use base::DbId;
 use base::number::{parse_f64, parse_i64, parse_u64};
 use keyspace::Tx;
-use keyspace::pages::Reach;
 use keyspace::read_ahead::ReadAhead;
-use keyspace::stream::StreamId;
+use values::pages::Reach;
+use values::stream::StreamId;
 use wire::args::Args;
 
 /// This many pages are read ahead even when memory is short.

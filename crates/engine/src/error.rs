@@ -101,8 +101,8 @@ impl Error {
     }
 }
 
-impl From<keyspace::error::ReadError> for Error {
-    fn from(_: keyspace::error::ReadError) -> Error {
+impl From<values::error::ReadError> for Error {
+    fn from(_: values::error::ReadError) -> Error {
         Error::Unreadable
     }
 }

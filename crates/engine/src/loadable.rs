@@ -11,7 +11,7 @@ use crate::host::Host;
 use crate::nested::Origin;
 use crate::room::{ELEMENT_NS, UNCHECKED_BYTES_MAX};
 use crate::spec::{Flags, Group, Scope, Spec};
-use keyspace::pages::catch_unreadable;
+use values::pages::catch_unreadable;
 
 /// A result is held as elements, as an image or an effect, in the record, and in the reply or the new value.
 const COPY_COUNT: u64 = 4;

@@ -10,8 +10,8 @@ use crate::refuse;
 use crate::reserve::LARGE_BYTES;
 use crate::spec::{Flags, Spec};
 use keyspace::STRING_BYTES_MAX;
-use keyspace::pages::has_met_unreadable;
 use keyspace::reserve::Claim;
+use values::pages::has_met_unreadable;
 use wire::args::Args;
 
 /// Once a batch has this many bytes of changes, it takes no further command that may write.

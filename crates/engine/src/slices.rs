@@ -27,18 +27,18 @@ use crate::spec::Flags;
 use base::{DbId, TimeMs, Version};
 use journal::Position;
 use keyspace::entry::Stored;
-use keyspace::error::ReadError;
 use keyspace::excerpt::{Excerpt, Item};
-use keyspace::hash::{Field, Hash};
-use keyspace::list::{End, List};
-use keyspace::pages::catch_unreadable;
 use keyspace::partition::has_expired;
-use keyspace::set::Set;
-use keyspace::sorted_set::{Direction, Scored, SortedSet};
-use keyspace::stream::StreamEntry;
-use keyspace::value::Value;
 use keyspace::{Begin, Needs, Str, Tx};
 use std::ops::{ControlFlow, Range};
+use values::error::ReadError;
+use values::hash::{Field, Hash};
+use values::list::{End, List};
+use values::pages::catch_unreadable;
+use values::set::Set;
+use values::sorted_set::{Direction, Scored, SortedSet};
+use values::stream::StreamEntry;
+use values::value::Value;
 use wire::reply::{Mark, Protocol, Reply};
 
 /// A collection is sliced if the part that is shown takes at least this much memory. Anything smaller is written within

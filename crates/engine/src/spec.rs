@@ -7,7 +7,7 @@ use crate::help::help;
 use crate::route::Route;
 use crate::touches::{KeyUse, Touches};
 use base::number::parse_u64;
-use keyspace::queue::parse_id;
+use values::queue::parse_id;
 use wire::args::Args;
 
 /// How many arguments a command takes, its name (and its subcommand's) included.

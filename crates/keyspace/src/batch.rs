@@ -8,12 +8,12 @@
 //!
 //! `bytes` have their length in front, as a varint. Deliberately not here: the layout of an effect (`effect.rs`).
 
-use crate::home::Home;
-use crate::value::{Kind, read_kind};
 use base::codec::{put_bytes, put_varint};
 use base::{PartitionId, Reader, Truncated, Version};
 use journal::{RecordHead, RecordKind};
 use smallvec::SmallVec;
+use values::home::Home;
+use values::value::{Kind, read_kind};
 
 /// A larger record is the home only of a value that is most of it, because reading a value reads its whole record.
 const SHARED_HOME_BYTES_MAX: usize = 8 << 10;

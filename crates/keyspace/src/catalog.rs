@@ -4,14 +4,14 @@
 //!
 //! Invariant: [`CATALOG_DB`] holds strings only, and none of them expires.
 
-use crate::databases::CATALOG_DB;
-use crate::effect;
-use crate::error::ReadError;
 use crate::library::read_string;
 use crate::partition::Partition;
 use crate::tx::Tx;
 use journal::Journal;
 use std::collections::BTreeMap;
+use values::databases::CATALOG_DB;
+use values::effect;
+use values::error::ReadError;
 
 /// The value of one row. `partition` is [`CATALOG_PARTITION`](crate::CATALOG_PARTITION).
 ///

@@ -27,21 +27,21 @@
 //!
 //! Deliberately not here: files. Blocks are written to byte buffers and read from them.
 
-use crate::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT, annotated_db};
-use crate::effect::{put_expires, read_expires};
 use crate::entry::{EntryRef, Meta, Payload, Stored};
-use crate::home::Home;
 use crate::key_file::FileList;
-use crate::pages::{Rebuild, Snapshot};
 use crate::partition::Partition;
 use crate::pieces::{Assembly, Piece, PieceLimits, stays_resident};
 use crate::size::KeptSize;
-use crate::value::{Kind, Value, read_kind};
 use base::checksum::crc32c;
 use base::codec::{put_bytes, put_varint};
 use base::number::format_i64;
 use base::{DB_COUNT, PartitionId, Reader, TimeMs, Truncated, Version};
 use journal::{Position, SegmentId};
+use values::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT, annotated_db};
+use values::effect::{put_expires, read_expires};
+use values::home::Home;
+use values::pages::{Rebuild, Snapshot};
+use values::value::{Kind, Value, read_kind};
 
 const MAGIC: [u8; 8] = *b"LARDERCP";
 const FORMAT: u32 = 2;
@@ -438,7 +438,7 @@ pub fn load(bytes: &[u8], partition: &mut Partition) -> Result<Loaded, Refusal> 
 /// As [`load`], but streams the file. `read` fills a buffer from the given offset and returns the number of bytes read,
 /// which is short only at the end of the file.
 ///
-/// Once the [headroom](crate::headroom) is used up, values are spilled or paged. If the journal is not open yet, they are left out
+/// Once the [headroom](values::headroom) is used up, values are spilled or paged. If the journal is not open yet, they are left out
 /// instead, and [`Partition::is_partial`] is set.
 ///
 /// # Errors

@@ -12,21 +12,21 @@
 //!
 //! Deliberately not here: locks, and reading spilled values.
 
-use crate::databases::TRANSFERS_DB;
 use crate::entry::{EntryRef, Stored};
-use crate::error::ReadError;
-use crate::hasher::hash_bytes;
-use crate::list::End;
-use crate::pages::Reach;
 use crate::partition::Partition;
-use crate::queue::QueueCursor;
-use crate::sorted_set::Direction;
-use crate::stream::{Counters, Group, Stream, StreamId};
-use crate::table::{CURSOR_BITS, point_of};
-use crate::value::Value;
 use base::number::format_i64;
 use base::{TimeMs, Version};
 use std::ops::{ControlFlow, Range};
+use values::databases::TRANSFERS_DB;
+use values::error::ReadError;
+use values::hasher::hash_bytes;
+use values::list::End;
+use values::pages::Reach;
+use values::queue::QueueCursor;
+use values::sorted_set::Direction;
+use values::stream::{Counters, Group, Stream, StreamId};
+use values::table::{CURSOR_BITS, point_of};
+use values::value::Value;
 
 /// Increment this whenever the checksum of any value changes. Nodes of different formats are not compared.
 const FORMAT: u64 = 1;
@@ -331,7 +331,7 @@ impl ValueChecksum {
         false
     }
 
-    fn add_producers(&mut self, producers: &crate::stream::Producers) {
+    fn add_producers(&mut self, producers: &values::stream::Producers) {
         let state = producers.state();
         _ = self.add(&[state.window.seconds, state.window.count_max, state.added_count, state.duplicate_count], &[]);
         for (name, entry) in producers.messages() {
@@ -377,11 +377,11 @@ impl ValueChecksum {
 mod tests {
     use super::*;
     use crate::entry::{Meta, Payload};
-    use crate::home::Home;
-    use crate::list::List;
-    use crate::set::Set;
-    use crate::string::Str;
     use base::{PartitionId, SharedBytes};
+    use values::home::Home;
+    use values::list::List;
+    use values::set::Set;
+    use values::string::Str;
 
     fn names(numbers: Range<u32>) -> impl DoubleEndedIterator<Item = Vec<u8>> {
         numbers.map(|number| format!("name:{number}").into_bytes())

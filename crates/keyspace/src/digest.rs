@@ -11,16 +11,16 @@
 //! Invariant: keys are sorted within a database, and so are the elements of types that have no order.
 
 use crate::entry::{EntryRef, Stored};
-use crate::error::ReadError;
 use crate::fetch::{Fetch, Spilled};
-use crate::hash::Hash;
 use crate::partition::Partition;
-use crate::set::Set;
-use crate::sorted_set::Scored;
-use crate::value::{Kind, Value};
 use base::TimeMs;
 use base::number::format_i64;
 use std::fmt::Write;
+use values::error::ReadError;
+use values::hash::Hash;
+use values::set::Set;
+use values::sorted_set::Scored;
+use values::value::{Kind, Value};
 
 impl Partition {
     /// The text. It includes keys that have expired and are not removed yet.
@@ -39,7 +39,7 @@ impl Partition {
             put(&mut out, format_args!(" {db}"));
         }
         out.push('\n');
-        for db in 0..crate::databases::TRANSFERS_DB {
+        for db in 0..values::databases::TRANSFERS_DB {
             self.dump_db(db, fetch, &mut out)?;
         }
         Ok(out)
@@ -152,10 +152,10 @@ fn put_set(out: &mut String, set: &Set) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::effect::{self, Effect};
-    use crate::home::Home;
     use crate::partition::Stamp;
     use base::{PartitionId, Reader, Version};
+    use values::effect::{self, Effect};
+    use values::home::Home;
 
     fn dump_of(partition: &Partition) -> String {
         let mut fetch = |_: &Spilled| unreachable!("nothing here is spilled");

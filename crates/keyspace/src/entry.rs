@@ -24,13 +24,13 @@
 
 #![expect(unsafe_code, reason = "one thin block per key instead of a struct of boxes is half the memory")]
 
-use crate::home::Home;
-use crate::limits::STRING_BYTES_MAX;
 use crate::size::KeptSize;
-use crate::table::{POINTER_BITS, POINTER_MASK};
-use crate::value::{Kind, Value};
 use base::{TimeMs, Version};
 use std::ptr::NonNull;
+use values::home::Home;
+use values::limits::STRING_BYTES_MAX;
+use values::table::{POINTER_BITS, POINTER_MASK};
+use values::value::{Kind, Value};
 
 const HEAD_BYTES: usize = 16;
 const LENGTH_EXTENDED: usize = 255;

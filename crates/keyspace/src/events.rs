@@ -13,9 +13,9 @@
 //! Invariants: an event that no subscriber wants is not stored, and costs one branch. A command that is restarted has
 //! reported nothing in its earlier attempt.
 
-use crate::effect;
 use base::{DbId, PartitionId, Version};
 use journal::Position;
+use values::effect;
 
 /// A class of events, as `notify-keyspace-events` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,15 +1,15 @@
 //! A range of a paged value as it was at one moment, for a reply that is sent while it is read (ADR 0066).
 
 use crate::entry::Stored;
-use crate::error::ReadError;
-use crate::hash::{Field, field_of};
-use crate::paged_bytes::ByteCursor;
-use crate::pages::{MapExcerpt, named};
-use crate::sorted_set::{Scored, scored_of};
-use crate::stream::{StreamEntry, entry_of};
 use crate::tx::Tx;
-use crate::value::{Kind, Value};
 use std::ops::Range;
+use values::error::ReadError;
+use values::hash::{Field, field_of};
+use values::pages::{MapExcerpt, named};
+use values::sorted_set::{Scored, scored_of};
+use values::stream::{StreamEntry, entry_of};
+use values::string::ByteCursor;
+use values::value::{Kind, Value};
 
 /// An element of a collection of any type.
 pub enum Item<'p> {
@@ -79,7 +79,7 @@ impl Excerpt {
 
 impl Tx<'_> {
     /// The elements with these ranks of the collection at `key`, or `None` unless it is paged. Ranks beyond the end are left out. The
-    /// ranks of a stream are those of [`Stream::divide`](crate::stream::Stream::divide). Those of a string are offsets, and must exist.
+    /// ranks of a stream are those of [`Stream::divide`](values::stream::Stream::divide). Those of a string are offsets, and must exist.
     ///
     /// # Cost
     /// Proportional to the directory of their pages.

@@ -5,14 +5,14 @@
 //! (`Partition::make_resident`).
 
 use crate::batch::{self, Image};
-use crate::effect::Effect;
 use crate::entry::Entry;
-use crate::error::{ReadError, stop_unless_read};
-use crate::pages::{PageId, Reach, read_page};
-use crate::value::Value;
 use base::{PartitionId, Reader, SharedBytes, Version, Wait};
 use env::ReadMode;
 use journal::{Journal, Offline, Position, ReadNow, RecordHead, RecordKind};
+use values::effect::Effect;
+use values::error::{ReadError, stop_unless_read};
+use values::pages::{PageId, Reach, read_page};
+use values::value::Value;
 
 /// Which value to fetch, and where it is.
 #[derive(Clone, Debug, PartialEq, Eq)]

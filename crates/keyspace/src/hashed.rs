@@ -5,9 +5,9 @@
 //!
 //! Invariant: the bytes of a key do not change while it is in [`HashedKeys`]. A development build checks that at each use.
 
-use crate::hasher::hash_bytes;
 use base::slot::slot_of;
 use std::cell::Cell;
+use values::hasher::hash_bytes;
 
 /// Further keys of a batch are not kept.
 pub(crate) const KEYS_MAX: usize = 256;

@@ -17,15 +17,15 @@ mod copies;
 pub(crate) use copies::Copies;
 
 use crate::entry::{Entry, EntryMut, EntryRef, Meta, Payload, Slot, Stored};
-use crate::hasher::hash_bytes;
 use crate::size::KeptSize;
-use crate::slab::{self, Slabs};
-use crate::table::{Place, Table, point_of};
-use crate::value::{Kind, Value};
-use crate::yielding;
 use base::name::is_same_name;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use values::hasher::hash_bytes;
+use values::slab::{self, Slabs};
+use values::table::{Place, Table, point_of};
+use values::value::{Kind, Value};
+use values::yielding;
 
 /// The hash index of one database in one partition. It owns the entries and the slabs that hold them.
 #[derive(Default)]
@@ -641,8 +641,8 @@ impl Drop for Index {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::home::Home;
     use base::{SharedBytes, TimeMs, Version};
+    use values::home::Home;
 
     fn meta(expires: Option<TimeMs>, access: u32) -> Meta {
         Meta { version: Version(1), home: Home::NONE, expires, revision: 1, access, size: KeptSize::NONE }

@@ -1,15 +1,12 @@
 //! All partitions of a node, each behind its own lock.
 
 use crate::events::{Interests, Listener};
-use crate::headroom::Headroom;
 use crate::key_file::KeyStore;
 use crate::locks::KeyLocks;
 use crate::names::BlobFileChanges;
 use crate::partition::Partition;
 use crate::share::ShareState;
 use crate::stats::Sizes;
-use crate::stream::BlockLimits;
-use crate::table::BucketHints;
 use crate::usage::Usage;
 use crate::victims::Victims;
 use base::slot::{SLOT_COUNT, slot_of};
@@ -20,6 +17,9 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use values::headroom::Headroom;
+use values::stream::BlockLimits;
+use values::table::BucketHints;
 
 /// How long a command waits for a partition before it checks whether it must abort.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(10);

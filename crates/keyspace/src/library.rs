@@ -8,17 +8,17 @@
 //!
 //! Invariant: [`LIBRARY_DB`] holds strings only, and none of them expires.
 
-use crate::databases::{LIBRARY_DB, LIBRARY_PARTITION};
-use crate::effect;
 use crate::entry::{EntryRef, Stored};
-use crate::error::ReadError;
 use crate::fetch::{self, Spilled};
 use crate::keyspace::Keyspace;
 use crate::tx::Tx;
-use crate::value::Value;
 use base::number::format_i64;
 use env::ReadMode;
 use journal::Journal;
+use values::databases::{LIBRARY_DB, LIBRARY_PARTITION};
+use values::effect;
+use values::error::ReadError;
+use values::value::Value;
 
 /// A library's name and its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,10 +83,10 @@ impl Tx<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::effect::{Effect, put_swap};
-    use crate::home::Home;
     use crate::partition::{Partition, Stamp};
     use base::{DB_COUNT, Reader, TimeMs, Version};
+    use values::effect::{Effect, put_swap};
+    use values::home::Home;
 
     #[test]
     fn no_number_leads_to_the_database_of_libraries() {

@@ -31,11 +31,11 @@
 //! - There is one deadline for each key in memory that expires, and one for each such hash with fields that expire.
 //! - The key of an effect is not cold: the caller has [loaded](Partition::load) it.
 
+mod bloom_filter;
 mod changes;
 mod cold;
 mod collection;
 mod deadlines;
-mod filter;
 mod hash;
 mod homes;
 mod inverse;
@@ -68,23 +68,13 @@ pub use saved_access::SavedAccess;
 pub(crate) use undo::UndoMark;
 pub use window::Window;
 
-use crate::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, TRANSFERS_DB, annotations_db, bodies_db};
-use crate::effect::{Applied, Effect};
 use crate::entry::{Meta, Payload, Stored};
-use crate::hasher::hash_bytes;
-use crate::home::Home;
 use crate::index::Index;
 use crate::key_file::Totals;
-use crate::live::LiveBytes;
 use crate::names::BlobFileChanges;
-use crate::pages::{Pager, SegmentPin};
 use crate::pieces::InPieces;
-use crate::queue::{Added, JobNumber, SharedBodyId};
 use crate::size::{self, DEADLINE_BYTES, KeptSize};
-use crate::sorted_runs::SortedRuns;
 use crate::stats::Sizes;
-use crate::table::Place;
-use crate::value::{Kind, Value};
 use crate::waiting::Waiting;
 use base::{DB_COUNT, PartitionId, SharedBytes, TimeMs, Truncated, Version};
 use changes::Filed;
@@ -96,6 +86,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use string::payload_of;
 use undo::UndoLog;
+use values::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, TRANSFERS_DB, annotations_db, bodies_db};
+use values::effect::{Applied, Effect};
+use values::hasher::hash_bytes;
+use values::home::Home;
+use values::live::LiveBytes;
+use values::pages::{Pager, SegmentPin};
+use values::queue::{Added, JobNumber, SharedBodyId};
+use values::sorted_runs::SortedRuns;
+use values::table::Place;
+use values::value::{Kind, Value};
 
 /// Values with more elements than this are freed by another thread.
 const GARBAGE_ELEMENTS_MIN: usize = 64;

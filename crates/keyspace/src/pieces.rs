@@ -44,22 +44,24 @@
 //! Invariants: `Db::in_pieces` belongs to a key that was not deleted or replaced since; `written` is at most the length
 //! of the list; at most one value of a database is written in pieces at any time.
 
-use crate::effect::stream::ConsumerName;
-use crate::effect::{self, Effect, FilterChange, Gathered, HashChange, ListChange, NAMELESS, stream as stream_effects};
 use crate::entry::{EntryRef, Meta, Stored};
-use crate::filter::{BLOCK_BYTES, BloomFilter};
-use crate::hash::Hash;
-use crate::hasher::hash_bytes;
-use crate::home::Home;
-use crate::list::{End, List};
 use crate::partition::{Partition, Stamp};
-use crate::queue::QueueCursor;
-use crate::set::Set;
-use crate::sorted_set::{Direction, Scored, SortedSet};
-use crate::stream::{Counters, Stream, StreamId};
-use crate::value::{Kind, Value};
 use base::{PartitionId, Reader, TimeMs, Truncated, Version};
 use std::ops::ControlFlow;
+use values::bloom_filter::{BLOCK_BYTES, BloomFilter};
+use values::effect::stream::ConsumerName;
+use values::effect::{
+    self, Effect, FilterChange, Gathered, HashChange, ListChange, NAMELESS, stream as stream_effects,
+};
+use values::hash::Hash;
+use values::hasher::hash_bytes;
+use values::home::Home;
+use values::list::{End, List};
+use values::queue::QueueCursor;
+use values::set::Set;
+use values::sorted_set::{Direction, Scored, SortedSet};
+use values::stream::{Counters, Stream, StreamId};
+use values::value::{Kind, Value};
 
 /// Limit for the list changes that are buffered for the next piece. If it is exceeded, writing the list starts over.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -455,7 +457,7 @@ impl Assembly {
     }
 
     /// Pages the value once the headroom of `pager` is used up.
-    pub(crate) fn with_pager(mut self, pager: &std::sync::Arc<crate::pages::Pager>) -> Assembly {
+    pub(crate) fn with_pager(mut self, pager: &std::sync::Arc<values::pages::Pager>) -> Assembly {
         self.scratch.pager = std::sync::Arc::clone(pager);
         self
     }

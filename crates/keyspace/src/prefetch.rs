@@ -15,16 +15,16 @@
 
 use crate::entry::{Slot, Stored};
 use crate::hashed::{KEYS_MAX, KeyHash};
-use crate::hasher::hash_bytes;
 use crate::index::Index;
 use crate::keyspace::Keyspace;
 use crate::partition::Partition;
-use crate::table::{BucketHints, ChainLevel, Table, Within};
-use crate::value::Value;
 use base::prefetch::{prefetch, prefetch_for_write};
 use base::{DbId, PartitionId};
 use smallvec::SmallVec;
 use std::ops::Range;
+use values::hasher::hash_bytes;
+use values::table::{BucketHints, ChainLevel, Table, Within};
+use values::value::Value;
 
 /// Offsets of the cache lines that are prefetched of an entry, and of a compact collection. Neither is aligned to a line.
 const BLOCK_LINES: [usize; 3] = [0, 64, 112];
@@ -264,9 +264,9 @@ impl Partition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::home::Home;
     use crate::partition::Stamp;
     use base::{TimeMs, Version};
+    use values::home::Home;
 
     #[test]
     fn entries_in_both_buckets_of_a_chain_are_prefetched_up_to_the_limit() {

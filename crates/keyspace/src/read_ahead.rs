@@ -3,15 +3,15 @@
 //! Invariant: this is only a hint to the page cache. It changes nothing, and waits for neither a lock nor the disk.
 
 use crate::batch;
-use crate::effect::sorted_set::SortedSetChange;
-use crate::effect::{Effect, FilterChange, HashChange, ListChange, SetChange};
 use crate::entry::Stored;
 use crate::fetch::record_of;
 use crate::keyspace::Keyspace;
-use crate::pages::Reach;
 use crate::partition::{Lookup, Partition};
 use base::{DbId, Reader};
 use journal::{Journal, Position, Record};
+use values::effect::sorted_set::SortedSetChange;
+use values::effect::{Effect, FilterChange, HashChange, ListChange, SetChange};
+use values::pages::Reach;
 
 /// More reads than this gain nothing, and could displace each other from the page cache.
 const READS_MAX: usize = 1024;

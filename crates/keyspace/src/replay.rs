@@ -33,20 +33,20 @@ mod effects;
 use self::effects::BatchReplay;
 use crate::access::{AccessClock, FREQUENCY_INITIAL};
 use crate::batch::{self, Batch, Image};
-use crate::databases::{CATALOG_PARTITION, PHYSICAL_DB_COUNT, TRANSFERS_DB};
-use crate::effect::{Effect, TransferId};
-use crate::error::ReadError;
 use crate::fetch::Fetch;
-use crate::home::Home;
 use crate::keyspace::Keyspace;
 use crate::names::BlobFileChanges;
-use crate::pages::is_page_record;
 use crate::partition::{Garbage, Partition, Stamp};
 use base::{PartitionId, Reader, Truncated, Version};
 use journal::{Journal, Position, ReadMode, Record, RecordHead, RecordKind, Reserve};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering::Relaxed;
+use values::databases::{CATALOG_PARTITION, PHYSICAL_DB_COUNT, TRANSFERS_DB};
+use values::effect::{Effect, TransferId};
+use values::error::ReadError;
+use values::home::Home;
+use values::pages::is_page_record;
 
 /// The versions that a single node skips after an unclean stop. It exceeds the number of batches that one partition can lose:
 /// the journal syncs after each segment, and three segments of the largest size have fewer records.
@@ -392,10 +392,10 @@ fn replay_images(keyspace: &Keyspace, at: Position, record: &Record<'_>) -> Resu
 mod tests {
     use super::*;
     use crate::batch::encode_several;
-    use crate::effect::{put_patch, put_set_add, put_string};
     use crate::fetch::Spilled;
     use base::{SharedBytes, TimeMs};
     use journal::{RecordHead, SegmentId};
+    use values::effect::{put_patch, put_set_add, put_string};
 
     const ONE: PartitionId = PartitionId(0);
     const OTHER: PartitionId = PartitionId(1);

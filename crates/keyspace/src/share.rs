@@ -9,16 +9,16 @@
 //! uses a key that belongs to another shard.
 
 use crate::batch::{self, Batch};
-use crate::databases::{CATALOG_DB, CATALOG_PARTITION, LIBRARY_DB, annotations_db, bodies_db};
-use crate::effect::Effect;
 use crate::entry::{Meta, Payload, Stored};
-use crate::home::Home;
 use crate::keyspace::Keyspace;
 use crate::partition::Partition;
 use crate::size::KeptSize;
 use base::slot::SLOT_COUNT;
 use base::{DB_COUNT, DbId, PartitionId, Reader, Truncated, Version};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use values::databases::{CATALOG_DB, CATALOG_PARTITION, LIBRARY_DB, annotations_db, bodies_db};
+use values::effect::Effect;
+use values::home::Home;
 
 /// The row with the share.
 pub const SHARE_ROW: &[u8] = b"shard:share";

@@ -14,11 +14,11 @@
 //! Invariant: only a write increases the size of a key. If a release counts anything as larger, see `service::allowance`.
 
 use crate::entry::{ACCESS_BITS, Entry, EntryRef, Meta, Payload, Stored};
-use crate::limits::SHARED_BYTES_MIN;
-use crate::slab::taken_bytes;
-use crate::value::{Kind, Value};
 use base::number::parse_i64;
 use base::{SharedBytes, Truncated};
+use values::limits::SHARED_BYTES_MIN;
+use values::slab::taken_bytes;
+use values::value::{Kind, Value};
 
 const FRACTION_BITS: u32 = 8;
 const CODE_MAX: u16 = (u32::MAX >> ACCESS_BITS) as u16;
@@ -28,7 +28,7 @@ pub(crate) const DEADLINE_BYTES: usize = 40;
 
 /// What the table and the deadlines of a database in a partition count.
 pub(crate) fn table_bytes(key_count: usize, deadline_count: usize) -> usize {
-    crate::table::typical_bytes(key_count) + deadline_count * DEADLINE_BYTES
+    values::table::typical_bytes(key_count) + deadline_count * DEADLINE_BYTES
 }
 
 /// The size of a boxed value after its last write, or none.

@@ -37,13 +37,13 @@
 mod abort;
 mod amqp;
 mod annotations;
+mod bloom_filter;
 mod cold;
 mod commit;
 mod copies;
 mod document;
 mod events;
 mod expired;
-mod filter;
 mod flush;
 mod hash;
 mod list;
@@ -65,6 +65,7 @@ mod transfer;
 mod waiting;
 
 pub use abort::{Savepoint, UndoMemory};
+pub use amqp::is_legacy_topology_row;
 pub use copies::{ChangeMark, KeyChanges, read_keyed_effect};
 pub use names::Walk;
 pub use parts::LockedPartitions;
@@ -76,25 +77,25 @@ pub use string::ReplyString;
 
 use self::parts::{Part, Parts};
 use crate::access::AccessClock;
-use crate::databases::{LIBRARY_PARTITION, annotations_db};
-use crate::effect;
-use crate::effect::{Applied, Effect};
 use crate::entry::{EntryRef, Stored};
-use crate::error::{Stop, read_patiently};
 use crate::events::{Event, Interests, Notice};
 use crate::fetch::{self, Spilled};
 use crate::hashed::KeyCursor;
-use crate::home::Home;
 use crate::index::Purpose;
 use crate::keyspace::Keyspace;
 use crate::partition::{Partition, Stamp, has_expired};
-use crate::table::Place;
-use crate::value::{Kind, Value};
 use crate::waiting::Ready;
 use base::{DbId, PartitionId, Reader, TimeMs, Version};
 use journal::{Journal, Position, ReadMode};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use values::databases::{LIBRARY_PARTITION, annotations_db};
+use values::effect;
+use values::effect::{Applied, Effect};
+use values::error::{Stop, read_patiently};
+use values::home::Home;
+use values::table::Place;
+use values::value::{Kind, Value};
 
 /// The location of a key in a locked partition. Valid until the next change.
 #[derive(Clone, Copy, Debug)]
@@ -611,7 +612,7 @@ impl<'a> Tx<'a> {
         self.ensure_resident(key, found)?;
         let entry = self.entry(found);
         let mut image = Vec::new();
-        crate::pages::catch_unreadable(|| entry.stored().encode_image(&mut image))?;
+        values::pages::catch_unreadable(|| entry.stored().encode_image(&mut image))?;
         Ok(Some((entry.kind(), image)))
     }
 

@@ -5,13 +5,13 @@
 //! Deliberately not here: the limits (`engine::quotas`). Nothing is counted unless a caller asks for it.
 
 use crate::Keyspace;
-use crate::databases::{annotations_db, bodies_db};
 use crate::partition::Partition;
 use crate::tx::Tx;
 use base::{DB_COUNT, DbId};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use values::databases::{annotations_db, bodies_db};
 
 /// After this time, a command counts all partitions again, because expiry and replay do not count their changes.
 const AGE_MS_MAX: u64 = 100;

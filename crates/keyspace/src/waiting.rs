@@ -15,13 +15,13 @@
 //! without waiters.
 
 use crate::entry::{EntryRef, Stored};
-use crate::queue::{JobNumber, Queue};
-use crate::value::{Kind, Value};
 use crate::watching::Watching;
 use base::{DbId, PartitionId};
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use values::queue::{JobNumber, Queue};
+use values::value::{Kind, Value};
 
 /// A changed key on which commands are blocked.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

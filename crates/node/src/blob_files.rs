@@ -17,15 +17,15 @@ use base::{BlobFileId, PartitionId, Reader};
 use blobs::{ReadError, Store};
 use env::{Disk, ReadMode};
 use journal::{Offline, Position, Record, RecordKind, SegmentId};
-use keyspace::effect::Effect;
-use keyspace::effect::run::RunChange;
 use keyspace::entry::{EntryRef, Stored};
 use keyspace::names::{body_key, bucket_of_run, name_in_run};
-use keyspace::run::Run;
 use keyspace::{BODIES_DB, NAMES_DB, Partition, Spilled, Value, batch, checkpoint, fetch};
 use replication::{Entries, LogEnd};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use values::effect::Effect;
+use values::effect::run::RunChange;
+use values::run::Run;
 
 /// The result of reading all blobs.
 #[derive(Debug, Default)]

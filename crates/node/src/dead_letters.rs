@@ -11,9 +11,9 @@ use base::slot::slot_of;
 use base::{DbId, PartitionId};
 use journal::ReadMode;
 use keyspace::entry::Stored;
-use keyspace::queue::JobNumber;
 use keyspace::{Begin, Moment, Needs, Partition, Spilled, Stop, Tx, Value, fetch};
 use std::ops::ControlFlow;
+use values::queue::JobNumber;
 
 /// A job to be moved.
 struct Leaving {

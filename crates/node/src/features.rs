@@ -21,11 +21,11 @@ use crate::manifest::{Features, MANIFEST_PATH, Manifest};
 use crate::node::Node;
 use crate::open::{OpenError, corrupt, read_file};
 use env::Disk;
-use keyspace::headroom::Formats;
 use replication::{FEATURES_PATH, decode_features, encode_features};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use values::headroom::Formats;
 
 /// The negotiated features that a node may use. Clones share their state.
 #[derive(Clone, Debug)]

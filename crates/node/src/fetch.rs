@@ -9,7 +9,6 @@ use crate::node::Node;
 use base::SharedBytes;
 use journal::ReadMode;
 use keyspace::Spilled;
-use keyspace::error::ReadError;
 use keyspace::fetch;
 use keyspace::key_file::FileError;
 use keyspace::partition::Lookup;
@@ -17,6 +16,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
+use values::error::ReadError;
 
 /// The most threads that wait for reads. More reads can be in flight.
 const READS_MAX: usize = 32;

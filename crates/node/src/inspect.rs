@@ -18,9 +18,7 @@ use base::PartitionId;
 use env::{DirLock, Disk, LockError};
 use journal::repair::{self, Discard};
 use journal::{Error, Offline, Position, SegmentId};
-use keyspace::effect::Effect;
 use keyspace::entry::Stored;
-use keyspace::error::ReadError;
 use keyspace::fetch;
 use keyspace::key_file::OnDamage;
 use keyspace::{Keyspace, Partition, Spilled};
@@ -28,6 +26,8 @@ use replication::{MEMBERS_PATH, Members};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::Arc;
+use values::effect::Effect;
+use values::error::ReadError;
 
 /// The file that lists what a repair has discarded. While it exists, versions may have gaps.
 pub const SALVAGED_PATH: &str = "SALVAGED";

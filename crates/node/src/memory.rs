@@ -25,7 +25,6 @@ use base::{DbId, PartitionId, TimeMs};
 use env::Clock;
 use keyspace::access::Frequency;
 use keyspace::entry::{EntryRef, Stored};
-use keyspace::headroom::Formats;
 use keyspace::partition::PageCursor;
 use keyspace::victims::{Order, Rule, Scope, Search, SearchEnd, Victim};
 use keyspace::{Begin, CATALOG_PARTITION, Kind, Needs, Partition, Share, Tx, Value};
@@ -34,6 +33,7 @@ use smallvec::SmallVec;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
+use values::headroom::Formats;
 
 /// By how much `bytes` exceed a limit of which 0 is none.
 pub(crate) fn excess_over(bytes_max: u64, bytes: u64) -> u64 {

@@ -60,7 +60,7 @@ impl MemoryLimit {
         lfu_log_factor: 10,
         lfu_decay_minutes: 1,
         refusal_bytes: 0,
-        page_bytes_max: keyspace::pages::PAGE_BYTES_MAX,
+        page_bytes_max: values::pages::PAGE_BYTES_MAX,
     };
 
     /// The memory usage above which values spill; 0 if they never do.
@@ -78,7 +78,7 @@ impl MemoryLimit {
         if self.policy == MemoryPolicy::Spill { 0 } else { self.bytes_max }
     }
 
-    /// By how much memory may exceed the limit until it is measured again; see [`keyspace::headroom`].
+    /// By how much memory may exceed the limit until it is measured again; see [`values::headroom`].
     pub(crate) fn slack_bytes(&self) -> u64 {
         (self.used_bytes_max() / 8).max(self.slack_bytes_min())
     }

@@ -14,7 +14,6 @@ use base::Reader;
 use env::Clock;
 use journal::{Position, Record, RecordKind, SegmentId, SegmentInfo};
 use keyspace::batch::{self, Batch, Image};
-use keyspace::effect::Effect;
 use keyspace::partition::PageCursor;
 use keyspace::replay::is_page;
 use keyspace::{Home, Kind};
@@ -22,6 +21,7 @@ use parking_lot::MutexGuard;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use values::effect::Effect;
 
 /// A segment is merged when less than this part of it is live, in percent.
 ///

@@ -236,7 +236,7 @@ impl Node {
         // All members use one hash seed, so that a SCAN cursor stays valid after a failover.
         let shared_seed = open::shared_hash_seed(&*disk);
         let stored_seed = || crate::key_files::stored_hash_seed(&*disk);
-        let hash_seed = keyspace::hasher::seed_once(shared_seed.or_else(stored_seed).unwrap_or_else(&mut word));
+        let hash_seed = values::hasher::seed_once(shared_seed.or_else(stored_seed).unwrap_or_else(&mut word));
         let own_clock = || Arc::new(ServerClock::new(Arc::clone(&system_clock)));
         let clock = shard.map_or_else(own_clock, |shard| Arc::clone(&shard.main.clock));
         let journal_options = journal::Options {
@@ -425,7 +425,7 @@ impl Node {
     /// Frees the next values. It pauses regularly, unless it falls behind or the node is stopping.
     fn reaper_turn(self: &Arc<Self>, garbage_queue: &mpsc::Receiver<Vec<Garbage>>) -> Next {
         let node = Arc::downgrade(self);
-        keyspace::yielding::yield_while_freeing(move || {
+        values::yielding::yield_while_freeing(move || {
             if node
                 .upgrade()
                 .is_some_and(|node| node.pending_discard_count() <= PAUSING_BACKLOG_MAX && !node.is_stopping())

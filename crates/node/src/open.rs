@@ -28,7 +28,6 @@ use blobs::Store;
 use env::{Clock, DirLock, Disk, Entropy, LockError, ReadMode};
 use journal::{Journal, Offline, Position, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
-use keyspace::headroom::Formats;
 use keyspace::key_file::{self, Cause, HeldFile, KeyStore, OnDamage};
 use keyspace::pieces::PieceLimits;
 use keyspace::replay::finish_restart;
@@ -38,6 +37,7 @@ use replication::{Damaged, Entries, InconsistentLog, MEMBERS_PATH, Members, Role
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use values::headroom::Formats;
 
 /// The directory of the checkpoints.
 pub const CHECKPOINT_DIR: &str = key_file::DIR;
@@ -544,10 +544,10 @@ pub(crate) fn load_checkpoint_despite(
 
 /// Lets the process hash as a directory needs it. The first hash fixes the seed, and the process may open this directory next.
 pub(crate) fn adopt_hash_seed(disk: &dyn Disk) {
-    if !keyspace::hasher::is_seeded()
+    if !values::hasher::is_seeded()
         && let Some(seed) = shared_hash_seed(disk).or_else(|| stored_hash_seed(disk))
     {
-        keyspace::hasher::seed_once(seed);
+        values::hasher::seed_once(seed);
     }
 }
 

@@ -5,17 +5,17 @@
 //!
 //! One clock passes over the pages of all partitions. Pages leave memory under every policy, because that loses nothing.
 //!
-//! Deliberately not here: the pages themselves ([`keyspace::pages`]), and the choice of a victim (`memory.rs`).
+//! Deliberately not here: the pages themselves ([`values::pages`]), and the choice of a victim (`memory.rs`).
 
 use crate::node::Node;
 use base::{PartitionId, TimeMs};
 use env::Clock;
 use keyspace::entry::Entry;
-use keyspace::pages::PageWriter;
 use keyspace::partition::{PageCursor, bytes_to_page};
-use keyspace::table::Place;
 use keyspace::{Keyspace, Kind, Partition};
 use parking_lot::Mutex;
+use values::pages::PageWriter;
+use values::table::Place;
 
 /// A collection of up to this many full pages is converted under one lock.
 const PROMPT_PAGES_MAX: usize = 40;

@@ -11,13 +11,13 @@ use crate::memory_limit::MemoryLimit;
 use crate::open::Progress;
 use base::{PartitionId, Reader, TimeMs, Version};
 use journal::{BoxError, Journal, Offline, Position, ReadMode, Record, Replay};
-use keyspace::effect::Effect;
 use keyspace::fetch::{self, Fetch};
 use keyspace::key_file::Eviction;
 use keyspace::pieces::PieceLimits;
 use keyspace::replay::{Order, replay_record};
 use keyspace::{AccessClock, Keyspace, Partition, Spilled, batch};
 use replication::Entries;
+use values::effect::Effect;
 
 /// Bytes of replayed records after which memory usage is measured again.
 const WEIGH_EVERY_BYTES: usize = 256 << 10;

@@ -8,11 +8,11 @@ use crate::open::{OpenError, load_checkpoint_into};
 use base::Reader;
 use env::Disk;
 use journal::{HEADER_BYTES, Offline, Position, RecordHead, RecordKind, SegmentId};
-use keyspace::databases::CATALOG_DB;
-use keyspace::effect::Effect;
 use keyspace::share::SHARE_ROW;
 use keyspace::{CATALOG_PARTITION, Partition, Share, batch};
 use std::sync::Arc;
+use values::databases::CATALOG_DB;
+use values::effect::Effect;
 
 /// Calls `visit` with the name and the value of each row of the catalog that a record sets.
 pub fn each_catalog_row(head: &RecordHead, body: &[u8], mut visit: impl FnMut(&[u8], &[u8])) {

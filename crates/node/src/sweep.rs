@@ -7,7 +7,7 @@
 //! limit. Growth counts from what the round saw in each partition, because a value may have come in behind its cursor.
 
 use base::DB_COUNT;
-use keyspace::databases::{annotations_db, bodies_db};
+use values::databases::{annotations_db, bodies_db};
 
 /// How much memory must grow before a sweep that freed nothing starts again.
 const GROWTH_BYTES: u64 = 256 << 10;

@@ -98,10 +98,10 @@ impl std::error::Error for Damaged {}
 pub struct Members {
     /// The cluster's ID.
     pub cluster: ClusterId,
-    /// The seed with which all members hash keys ([`keyspace::hasher::seed`]), so that a SCAN cursor stays valid after
+    /// The seed with which all members hash keys ([`values::hasher::seed`]), so that a SCAN cursor stays valid after
     /// a failover.
     ///
-    /// [`keyspace::hasher::seed`]: https://docs.rs/keyspace
+    /// [`values::hasher::seed`]: https://docs.rs/keyspace
     pub hash_seed: u64,
     /// The log index of the last configuration change.
     pub(crate) index: u64,

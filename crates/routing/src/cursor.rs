@@ -8,7 +8,7 @@ use base::number::parse_u64;
 use base::slot::SLOT_COUNT;
 use engine::route::Cursor;
 use keyspace::Share;
-use keyspace::table::CURSOR_BITS;
+use values::table::CURSOR_BITS;
 use wire::args::Args;
 use wire::value::Value;
 

@@ -8,13 +8,13 @@ use clients::feed::Bounds;
 use config::{ClientClass, MaxmemoryPolicy, OutputLimit, Port, SettingId, Settings};
 use env::cgroup;
 use keyspace::events::{CommitReport, Interests, Listener, Notice, RecordId};
-use keyspace::stream::BlockLimits;
 use net::tls;
 use node::{MemoryLimit, MemoryPolicy, Node};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use values::stream::BlockLimits;
 
 const ELECTION_TIMEOUT: SettingId = SettingId::of("cluster-election-timeout");
 const PAGE_BYTES: SettingId = SettingId::of("collection-page-bytes");

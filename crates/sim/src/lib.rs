@@ -9,8 +9,10 @@
 mod clock;
 mod crash;
 mod disk;
+mod random;
 mod subdirectory;
 
 pub use clock::SimClock;
 pub use crash::{Cut, Loss};
 pub use disk::{Fault, Op, SECTOR_BYTES, SimDisk};
+pub use random::Random;

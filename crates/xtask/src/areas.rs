@@ -17,7 +17,7 @@ pub struct Area {
 
 /// Every crate, and every folder with tests, is in at least one area.
 const AREAS: &[Area] = &[
-    Area { name: "storage", crates: &["base", "env", "journal", "keyspace", "node", "sim"], folders: &[] },
+    Area { name: "storage", crates: &["base", "env", "journal", "keyspace", "node", "sim", "values"], folders: &[] },
     Area {
         name: "commands",
         crates: &["bloom", "budget", "clients", "commands", "engine", "json", "rdb", "script", "service", "wire"],

@@ -3,7 +3,7 @@
 //! ```text
 //! server > api-compat > api-http > api-amqp, api-gearman, api-s3, tools > service
 //! server > ops > cluster > service > clients, datadir > net > config > node
-//! node, routing > sharding > commands > replication > keyspace, rdb, script > blobs, gossip, journal, placement > bloom, json, wire > env > base, budget
+//! node, routing > sharding > commands > replication > keyspace, rdb, script > values > blobs, gossip, journal, placement > bloom, json, wire > env > base, budget
 //! sim, bench, xtask: may use any crate; none uses them, except tests, which may use sim
 //! ```
 //!
@@ -33,6 +33,7 @@ const ROWS: &[&[&str]] = &[
     &["engine"],
     &["replication"],
     &["keyspace", "rdb", "script"],
+    &["values"],
     &["blobs", "gossip", "journal", "placement"],
     &["bloom", "json", "wire"],
     &["env"],
@@ -55,8 +56,9 @@ const UNKNOWN: &[(&str, &[&str])] = &[
     ("engine", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("replication", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("keyspace", &["wire", "tokio", "hyper", "socket2", "rustix"]),
-    ("rdb", &["wire", "env", "tokio", "hyper", "socket2", "rustix"]),
-    ("script", &["env", "journal", "tokio", "hyper", "socket2", "rustix"]),
+    ("values", &["wire", "tokio", "hyper", "socket2", "rustix"]),
+    ("rdb", &["values", "wire", "env", "tokio", "hyper", "socket2", "rustix"]),
+    ("script", &["values", "env", "journal", "tokio", "hyper", "socket2", "rustix"]),
     ("blobs", &["wire", "tokio", "hyper", "socket2", "rustix"]),
     ("gossip", &["wire", "env", "tokio", "hyper", "socket2", "rustix"]),
     ("placement", &["wire", "env", "tokio", "hyper", "socket2", "rustix"]),

@@ -17,7 +17,6 @@ use crate::policy::Policy;
 use crate::publish::{Destination, address, routing_keys};
 use crate::refusal::logged;
 use crate::topology::{Name, Queue};
-use keyspace::queue::parse_id;
 use service::executor::{BoxFuture, CallError, ErrorCode, Executor};
 use service::shards::sessions::{Ticket, write_with_receipt};
 use service::socket::End;
@@ -25,6 +24,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+use values::queue::parse_id;
 use wire::amqp::fields::put_entry;
 use wire::amqp::{FieldValue, Properties, Table};
 

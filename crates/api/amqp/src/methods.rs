@@ -8,9 +8,9 @@ use crate::failover::seats;
 use crate::failover::state::Loss;
 use crate::refusal::{MethodError, Refusal};
 use crate::store::{count_refused, needs_sync};
-use keyspace::queue::parse_id;
 use service::executor::{CallError, ErrorCode};
 use std::sync::Arc;
+use values::queue::parse_id;
 use wire::amqp::{Method, Table};
 
 /// The argument `x-priority` of basic.consume.

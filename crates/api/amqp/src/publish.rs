@@ -23,13 +23,13 @@ use base::Reader;
 use base::codec::put_bytes;
 use base::number::parse_u64;
 use engine::acl::Tag;
-use keyspace::queue::BATCH_JOBS_MAX;
 use service::executor::{CallError, ErrorCode, Executor, root};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+use values::queue::BATCH_JOBS_MAX;
 use wire::amqp::{self, FieldValue, Method, Properties};
 
 /// The pseudo-queue for direct reply-to, and the prefix of its routing keys.

@@ -18,7 +18,6 @@ use crate::topology::{Name, Topology};
 use base::number::parse_u64;
 use base::{DB_COUNT, DbId};
 use engine::acl::{VHOST_PREFIX, split_vhost};
-use keyspace::queue::parse_id;
 use parking_lot::Mutex;
 use service::executor::{CallError, CommitToken};
 use service::shards::databases::databases_in;
@@ -26,6 +25,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use values::queue::parse_id;
 
 /// Maximum number of named virtual hosts.
 const VHOSTS_MAX: usize = 10_000;

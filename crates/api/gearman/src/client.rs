@@ -5,10 +5,10 @@ use crate::handle::{self, ParsedHandle};
 use crate::hub::Listener;
 use base::number::parse_u64;
 use config::redact::UserData;
-use keyspace::queue::JobNumber;
 use service::executor::{ErrorCode, ErrorReply};
 use service::socket::End;
 use std::sync::Arc;
+use values::queue::JobNumber;
 use wire::gearman::{Kind, arguments};
 use wire::value::Value;
 

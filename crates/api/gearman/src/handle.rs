@@ -54,7 +54,7 @@ pub fn hash(queue: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use keyspace::queue::JobNumber;
+    use values::queue::JobNumber;
 
     #[test]
     fn a_handle_leads_back_to_its_job_and_is_never_too_long() {

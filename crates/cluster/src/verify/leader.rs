@@ -20,7 +20,6 @@ use super::report::Report;
 use super::tally::{Difference, Tally, differences};
 use base::PartitionId;
 use keyspace::checksums::{KeyChecksum, KeyId, POSITION_END, scheme};
-use keyspace::error::ReadError;
 use net::handshake::{self, Credentials, Purpose};
 use net::stream::Stream;
 use net::tasks::Results;
@@ -35,6 +34,7 @@ use std::io;
 use std::time::Duration;
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, timeout};
+use values::error::ReadError;
 
 /// The keys of a range are listed under one lock.
 pub(super) const RANGE_KEYS_MAX: usize = 1024;

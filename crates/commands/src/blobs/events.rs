@@ -26,10 +26,10 @@ use engine::messages::bucket_listeners::{StreamEvent, publish};
 use engine::refuse;
 use engine::spec::{Flags, Scope, Spec};
 use keyspace::names::is_bucket_name;
-use keyspace::queue::{BATCH_JOBS_MAX, JobNumber, JobOptions, NewJob};
 use keyspace::{Stop, Tx};
 use serde_json::json;
 use std::sync::Arc;
+use values::queue::{BATCH_JOBS_MAX, JobNumber, JobOptions, NewJob};
 use wire::args::Args;
 
 /// The `configurationId` of the events for listeners, as in MinIO.

@@ -8,8 +8,8 @@ use engine::error::{Error, Limit};
 use engine::host::Host;
 use engine::modules::ensure_enabled;
 use engine::room::ensure_elements_fit;
-use keyspace::effect::FilterChange;
 use keyspace::{Event, Kind, Stop};
+use values::effect::FilterChange;
 
 /// Releases before 0.4 cannot read a larger filter.
 const EARLIER_BYTES_MAX: u64 = 512 << 20;
@@ -132,7 +132,7 @@ fn ensure_blocks_fit(call: &mut Call<'_>, options: Options) -> Result<(), Error>
     let item_count = call.arg_count();
     let bytes_of = |shape: &Shape, allocated: usize| {
         let bit_count = shape.layers.last().map_or(0, |layer| layer.hash_count as usize) * item_count;
-        (bit_count * keyspace::filter::BLOCK_BYTES).min((shape.bytes() as usize).saturating_sub(allocated))
+        (bit_count * values::bloom_filter::BLOCK_BYTES).min((shape.bytes() as usize).saturating_sub(allocated))
     };
     let bytes = match call.tx.filter(call.args.at(1))? {
         Some(filter) => bytes_of(filter.shape(), filter.heap_bytes()),

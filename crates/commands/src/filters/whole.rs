@@ -7,7 +7,7 @@ use bloom::Shape;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use keyspace::Event;
-use keyspace::effect::FilterChange;
+use values::effect::FilterChange;
 use wire::reply::Protocol;
 
 const CHUNK_BYTES_MAX: u64 = 1 << 20;

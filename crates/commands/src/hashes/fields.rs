@@ -19,8 +19,8 @@ use engine::route::Route;
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::Event;
-use keyspace::hash::{Field, Hash};
 use keyspace::partition::has_expired;
+use values::hash::{Field, Hash};
 
 const READ: Spec = Spec {
     name: "",

@@ -20,9 +20,9 @@ use engine::route::Route;
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::Event;
-use keyspace::hash::Hash;
 use keyspace::partition::ExpiredCounts;
 use std::ops::Range;
+use values::hash::Hash;
 use wire::args::Args;
 
 const ROW: Spec = Spec {

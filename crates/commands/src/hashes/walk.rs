@@ -19,9 +19,9 @@ use engine::route::Route;
 use engine::slices::{self, PutField, SliceCursor};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::Touches;
-use keyspace::hash::{Field, Hash};
 use keyspace::partition::has_expired;
 use std::collections::HashSet;
+use values::hash::{Field, Hash};
 use wire::reply::{Protocol, Reply};
 
 /// Most fields of one HRANDFIELD with repetition. Without this limit, a small command could produce a huge reply.

@@ -9,10 +9,10 @@ use crate::keys::dump_part::order_tag;
 use base::codec::put_bytes;
 use base::{Reader, Truncated};
 use keyspace::Share;
-use keyspace::hasher::hash_bytes;
-use keyspace::sorted_set::SortedSet;
-use keyspace::table::CURSOR_BITS;
 use std::ops::{ControlFlow, Range};
+use values::hasher::hash_bytes;
+use values::sorted_set::SortedSet;
+use values::table::CURSOR_BITS;
 
 /// An item of a listing.
 #[derive(Clone, Debug, Default)]

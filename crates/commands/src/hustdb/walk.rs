@@ -30,12 +30,12 @@ use engine::route::{Dispatch, Merge, Route};
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{Dbs, Touches};
 use keyspace::annotations::decode_version;
-use keyspace::databases::annotations_db;
 use keyspace::entry::{EntryRef, Stored};
-use keyspace::error::ReadError;
 use keyspace::partition::{Window, has_expired};
 use keyspace::{Kind, Partition, Share, Spilled, Value};
 use std::ops::{ControlFlow, Range};
+use values::databases::annotations_db;
+use values::error::ReadError;
 use wire::reply::Reply;
 
 /// Number of files.

@@ -19,9 +19,9 @@ use engine::refuse;
 use engine::route::{Data, Dispatch, Merge, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{Dbs, Touches};
-use keyspace::databases::TOPOLOGY_KEY;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use values::databases::TOPOLOGY_KEY;
 
 /// From this size of the deletions of a flush on, space in the journal is checked first.
 const LARGE_FLUSH_BYTES: usize = 16 << 10;

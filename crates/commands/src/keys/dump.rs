@@ -19,15 +19,15 @@ use engine::route::Route;
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::entry::Stored;
-use keyspace::filter::BloomFilter;
-use keyspace::hash::{Field, Hash};
-use keyspace::list::{End, List};
-use keyspace::pages::has_met_unreadable;
 use keyspace::partition::has_expired;
-use keyspace::set::{Member, Set};
-use keyspace::sorted_set::{Scored, encode_image};
 use keyspace::{AccessClock, Event, Kind, STRING_BYTES_MAX, Str, Value};
 use rdb::{DumpError, Object, Versions};
+use values::bloom_filter::BloomFilter;
+use values::hash::{Field, Hash};
+use values::list::{End, List};
+use values::pages::has_met_unreadable;
+use values::set::{Member, Set};
+use values::sorted_set::{Scored, encode_image};
 
 /// Largest memory for a decompressed payload. DUMP itself cannot return larger values, because its reply is one string.
 const RESTORED_BYTES_MAX: usize = 1 << 30;

@@ -15,13 +15,13 @@ use engine::call::{Call, Flow};
 use engine::error::Error;
 use keyspace::Value;
 use keyspace::entry::Stored;
-use keyspace::hasher::hash_bytes;
-use keyspace::list::End;
-use keyspace::pages::Reach;
 use keyspace::partition::has_expired;
-use keyspace::stream::{Stream, StreamId};
 use rdb::{Object, PART_BYTES};
 use std::ops::ControlFlow;
+use values::hasher::hash_bytes;
+use values::list::End;
+use values::pages::Reach;
+use values::stream::{Stream, StreamId};
 
 /// What an element counts beside its strings. This limits the elements of a part.
 const ELEMENT_BYTES: usize = 16;

@@ -22,10 +22,10 @@ use engine::error::Error;
 use engine::route::Route;
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::list::{End, List};
-use keyspace::set::SetForm;
 use keyspace::{FoundKey, Kind, Str, Value, entry::Stored};
 use std::ops::ControlFlow;
+use values::list::{End, List};
+use values::set::SetForm;
 
 /// Longest string that Redis keeps in one block with its header.
 const EMBEDDED_BYTES_MAX: usize = 44;

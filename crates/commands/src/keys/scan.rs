@@ -26,8 +26,8 @@ use engine::touches::Touches;
 use keyspace::Partition;
 use keyspace::entry::EntryRef;
 use keyspace::partition::has_expired;
-use keyspace::table::CURSOR_BITS;
 use std::ops::ControlFlow;
+use values::table::CURSOR_BITS;
 use wire::args::Args;
 use wire::reply::Reply;
 

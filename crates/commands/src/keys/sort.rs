@@ -19,13 +19,13 @@ use engine::route::{Data, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::entry::Stored;
-use keyspace::list::{End, List};
-use keyspace::pages::has_met_unreadable;
-use keyspace::set::Set;
-use keyspace::sorted_set::SortedSet;
 use keyspace::{Event, Kind, Str, Value};
 use std::cmp::Ordering;
 use std::ops::{ControlFlow, Range};
+use values::list::{End, List};
+use values::pages::has_met_unreadable;
+use values::set::Set;
+use values::sorted_set::SortedSet;
 
 const ROW: Spec = Spec {
     name: "sort",

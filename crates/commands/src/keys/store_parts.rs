@@ -7,13 +7,13 @@
 
 use crate::streams::dump::{taken, taken_producers};
 use base::TimeMs;
-use keyspace::effect::FilterChange;
-use keyspace::effect::stream::ConsumerName;
-use keyspace::list::End;
 use keyspace::partition::has_expired;
-use keyspace::stream::{BlockLimits, Counters, Progress, Stream};
 use keyspace::{Kind, Stop, Tx};
 use rdb::{Object, Part, StreamEntry, StreamState};
+use values::effect::FilterChange;
+use values::effect::stream::ConsumerName;
+use values::list::End;
+use values::stream::{BlockLimits, Counters, Progress, Stream};
 
 /// The elements of one transaction. Each may be in a page of its own.
 const BATCH_COUNT_MAX: usize = 512;

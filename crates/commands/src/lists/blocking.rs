@@ -14,8 +14,8 @@ use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
 use keyspace::Kind;
-use keyspace::list::End;
 use keyspace::waiting::WakeWhen;
+use values::list::End;
 
 const POP: Spec = Spec {
     arity: Arity::AtLeast(3),

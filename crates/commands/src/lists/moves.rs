@@ -13,8 +13,8 @@ use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::Event;
-use keyspace::list::End;
 use std::ops::Range;
+use values::list::End;
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[

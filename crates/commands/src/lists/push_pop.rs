@@ -14,9 +14,9 @@ use engine::route::Route;
 use engine::slices::{self, SliceCursor, put_element};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::list::{End, List};
 use keyspace::{Event, Str};
 use std::ops::{ControlFlow, Range};
+use values::list::{End, List};
 use wire::reply::Reply;
 
 /// Default values for rows about lists.

@@ -11,9 +11,9 @@ use engine::error::Error;
 use engine::refuse;
 use engine::spec::{Arity, Flags, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::list::{End, List};
 use keyspace::{Event, Str};
 use std::ops::ControlFlow;
+use values::list::{End, List};
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[

@@ -9,8 +9,8 @@ use engine::job_properties::job_headers;
 use engine::refuse;
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::effect::queue::RemovalReason;
-use keyspace::queue::{JobNumber, JobOptions, JobState, NewJob, Queue, Settings};
+use values::effect::queue::RemovalReason;
+use values::queue::{JobNumber, JobOptions, JobState, NewJob, Queue, Settings};
 
 const TOO_LONG: &str = "MAXLEN Queue is already longer than the specified MAXLEN count";
 

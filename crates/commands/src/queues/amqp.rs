@@ -26,13 +26,13 @@ use engine::route::{Data, Route};
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
-use keyspace::effect::queue::{Moved, RemovalReason};
-use keyspace::queue::{
-    BATCH_JOBS_MAX, Body, Failure, Job, JobNumber, JobOptions, JobState, NewJob, Queue, SharedBodyId, parse_id,
-};
 use keyspace::waiting::WakeWhen;
 use keyspace::{Kind, Stop};
 use std::collections::{BTreeMap, BTreeSet};
+use values::effect::queue::{Moved, RemovalReason};
+use values::queue::{
+    BATCH_JOBS_MAX, Body, Failure, Job, JobNumber, JobOptions, JobState, NewJob, Queue, SharedBodyId, parse_id,
+};
 
 /// Jobs that one TAKE gives out at most.
 const TAKEN_MAX: usize = 1000;

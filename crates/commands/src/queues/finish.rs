@@ -8,8 +8,8 @@ use engine::host::JobEvent;
 use engine::route::{Dispatch, Route};
 use engine::spec::{Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::effect::queue::{Moved, RemovalReason};
-use keyspace::queue::{Failure, Job, JobNumber, JobState, Outcome, Queue, parse_id};
+use values::effect::queue::{Moved, RemovalReason};
+use values::queue::{Failure, Job, JobNumber, JobState, Outcome, Queue, parse_id};
 
 const BY_ID: Spec = Spec {
     touches: Touches::keys(&[KeyUse::RW_UPDATE]),

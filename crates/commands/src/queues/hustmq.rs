@@ -27,12 +27,12 @@ use engine::host::JobEvent;
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
-use keyspace::effect::queue::RemovalReason;
-use keyspace::effect::stream::ConsumerName;
-use keyspace::queue::{Job, JobNumber, JobOptions, JobState, NewJob, Settings};
-use keyspace::stream::{Progress, Stream, StreamEntry, StreamId};
 use keyspace::waiting::WakeWhen;
 use keyspace::{Kind, Stop};
+use values::effect::queue::RemovalReason;
+use values::effect::stream::ConsumerName;
+use values::queue::{Job, JobNumber, JobOptions, JobState, NewJob, Settings};
+use values::stream::{Progress, Stream, StreamEntry, StreamId};
 
 /// Indexes of messages begin anew after so many.
 const INDEXES: u64 = 11_000_000;

@@ -13,9 +13,9 @@ use engine::spec::{Arity, Flags, Keys, Scope, Share, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
 use keyspace::entry::Stored;
-use keyspace::queue::{Job, JobNumber, JobState, Outcome, Queue, parse_id};
 use keyspace::waiting::WakeWhen;
 use keyspace::{Kind, Value};
+use values::queue::{Job, JobNumber, JobState, Outcome, Queue, parse_id};
 use wire::reply::Reply;
 
 const READ: Spec = Spec { flags: Flags::READONLY.and(Flags::FAST), complexity: "O(1)", ..ROW };

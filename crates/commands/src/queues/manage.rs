@@ -7,8 +7,8 @@ use engine::error::Error;
 use engine::refuse;
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::effect::queue::{Moved, RemovalReason};
-use keyspace::queue::{Failure, JobNumber, JobState, Settings};
+use values::effect::queue::{Moved, RemovalReason};
+use values::queue::{Failure, JobNumber, JobState, Settings};
 use wire::args::Args;
 
 /// What QSET sets, each with an operand.

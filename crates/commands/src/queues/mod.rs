@@ -38,8 +38,8 @@ use engine::refuse;
 use engine::route::Route;
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::Touches;
-use keyspace::queue::{JobNumber, parse_id};
 use std::collections::BTreeMap;
+use values::queue::{JobNumber, parse_id};
 
 /// The rows of this folder, file by file.
 pub(crate) static ROWS: &[&[Spec]] = &[

@@ -3,7 +3,7 @@
 //! The structures are taken apart field by field, so that a new option does not compile until it has a place here.
 
 use base::Reader;
-use keyspace::queue::{JobOptions, Queue, Repeat, Settings};
+use values::queue::{JobOptions, Queue, Repeat, Settings};
 use wire::reply::Reply;
 
 /// Writes a map of the options that are set. The job's map has its times, and its body whether or not that is shared.

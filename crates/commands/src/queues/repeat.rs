@@ -8,7 +8,7 @@ use engine::error::Error;
 use engine::refuse;
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::queue::{JobOptions, Repeat, next_run};
+use values::queue::{JobOptions, Repeat, next_run};
 
 /// Options with an operand.
 const OPTIONS: &[(&str, u8)] = &[

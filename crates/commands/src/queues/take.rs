@@ -13,9 +13,9 @@ use engine::spec::{Arity, Flags, Keys, Share, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
 use keyspace::Kind;
-use keyspace::effect::queue::RemovalReason;
-use keyspace::queue::{Job, JobNumber, Queue};
 use keyspace::waiting::WakeWhen;
+use values::effect::queue::RemovalReason;
+use values::queue::{Job, JobNumber, Queue};
 use wire::reply::Reply;
 
 /// Options of GETJOB with an operand.

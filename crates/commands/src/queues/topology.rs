@@ -11,8 +11,9 @@ use engine::acl::split_vhost;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use keyspace::Kind;
-use keyspace::databases::TOPOLOGY_KEY;
-use keyspace::hash::{Field, Hash};
+use keyspace::tx::is_legacy_topology_row;
+use values::databases::TOPOLOGY_KEY;
+use values::hash::{Field, Hash};
 
 /// The existing queues that the topology of the selected database names. Every partition must be locked.
 pub(crate) fn named_queues(call: &mut Call<'_>) -> Result<Vec<Vec<u8>>, Error> {
@@ -80,7 +81,7 @@ fn copy_fields(call: &mut Call<'_>, is_wanted: fn(&Field<'_>) -> bool) -> Result
 /// Moves the rows of the topology from the ordinary key to the hidden hash.
 fn migrate(call: &mut Call<'_>) -> Result<(), Error> {
     #[expect(clippy::redundant_closure_for_method_calls, reason = "the method is not generic over the lifetime")]
-    let rows = copy_fields(call, |field| field.is_legacy_topology_row())?;
+    let rows = copy_fields(call, is_legacy_topology_row)?;
     call.tx.hash_delete(TOPOLOGY_KEY, rows.iter().map(|[name, _]| &name[..]))?;
     call.tx.hidden_topology_set(&rows.iter().map(|[name, value]| (&name[..], &value[..])).collect::<Vec<_>>());
     Ok(())

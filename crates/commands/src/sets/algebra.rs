@@ -14,9 +14,9 @@ use engine::loadable::SetOperation;
 use engine::record_size::CHANGED_BYTES_MAX;
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::set::Set;
 use keyspace::{Event, Kind};
 use std::ops::ControlFlow;
+use values::set::Set;
 
 /// A paged set above this size is searched instead of being copied.
 const COPIED_BYTES_MAX: usize = 1 << 20;

@@ -13,8 +13,8 @@ use engine::slices::{self, SliceCursor};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::Event;
-use keyspace::set::Set;
 use smallvec::SmallVec;
+use values::set::Set;
 use wire::reply::Reply;
 
 /// Default values for rows that read one set.

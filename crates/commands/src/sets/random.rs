@@ -16,10 +16,10 @@ use engine::room::ensure_elements_fit;
 use engine::spec::{Arity, Flags, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::Event;
-use keyspace::set::{Member, Set, SetForm};
 use smallvec::SmallVec;
 use std::collections::HashSet;
 use std::ops::Deref;
+use values::set::{Member, Set, SetForm};
 
 /// Most members of one SRANDMEMBER with repetition. Without this limit, a small command could produce a huge reply.
 const REPEATED_COUNT_MAX: usize = 16 << 20;

@@ -12,8 +12,8 @@ use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::waiting::Wait;
 use keyspace::Kind;
-use keyspace::sorted_set::Direction;
 use keyspace::waiting::WakeWhen;
+use values::sorted_set::Direction;
 
 const POP: Spec = Spec {
     arity: Arity::AtLeast(3),

@@ -6,8 +6,8 @@
 
 use base::number::{parse_f64_saturating, parse_i64};
 use engine::error::Error;
-use keyspace::sorted_set::{Direction, SortedSet};
 use std::ops::Range;
+use values::sorted_set::{Direction, SortedSet};
 
 /// The kind of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,11 +18,11 @@ use engine::touches::{KeyUse, Touches};
 use foldhash::fast::FixedState;
 use hashbrown::hash_table::{Entry, HashTable};
 use keyspace::entry::Stored;
-use keyspace::set::Set;
-use keyspace::sorted_set::{Scored, SortedSet, encode_image};
 use keyspace::{Stop, Value};
 use std::hash::BuildHasher;
 use std::ops::ControlFlow;
+use values::set::Set;
+use values::sorted_set::{Scored, SortedSet, encode_image};
 
 const COMBINE: Spec = Spec {
     arity: Arity::AtLeast(3),

@@ -1,6 +1,6 @@
 //! Copies of members, for results that outlive the pages from which they were read.
 
-use keyspace::sorted_set::Scored;
+use values::sorted_set::Scored;
 
 /// Members with their scores, in two allocations.
 #[derive(Default)]

@@ -22,8 +22,8 @@ use engine::loadable::ResultLimit;
 use engine::refuse;
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::sorted_set::{Direction, Scored, SortedSet, encode_image};
 use std::ops::ControlFlow;
+use values::sorted_set::{Direction, Scored, SortedSet, encode_image};
 use wire::reply::Reply;
 
 const COST: &str = "O(N + M log M) for N members around the shape and M within";

@@ -14,8 +14,8 @@ use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::Event;
-use keyspace::sorted_set::{Direction, Scored, SortedSet};
 use std::ops::Range;
+use values::sorted_set::{Direction, Scored, SortedSet};
 use wire::reply::Protocol;
 
 const POP: Spec = Spec {

@@ -13,8 +13,8 @@ use engine::error::Error;
 use engine::slices::{self, SliceCursor, put_scored};
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::sorted_set::{Direction, Scored};
 use keyspace::{Event, Kind};
+use values::sorted_set::{Direction, Scored};
 use wire::reply::{Protocol, Reply};
 
 const WALK: Spec = Spec {

@@ -18,9 +18,9 @@ use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use foldhash::fast::FixedState;
 use keyspace::Event;
-use keyspace::sorted_set::SortedSet;
 use smallvec::SmallVec;
 use std::collections::HashMap;
+use values::sorted_set::SortedSet;
 
 pub(crate) const READ: Spec = Spec {
     name: "",

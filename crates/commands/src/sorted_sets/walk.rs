@@ -15,8 +15,8 @@ use engine::random::{LISTED_RATIO_MAX, Random, shuffle_first};
 use engine::room::ensure_elements_fit;
 use engine::spec::{Arity, Flags, Spec};
 use foldhash::fast::FixedState;
-use keyspace::sorted_set::{Scored, SortedSet};
 use std::collections::HashSet;
+use values::sorted_set::{Scored, SortedSet};
 use wire::reply::Reply;
 
 /// The rows, sorted by name.

@@ -15,10 +15,10 @@ use engine::error::Error;
 use engine::refuse;
 use engine::spec::{Arity, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::effect::stream::{ConsumerName, PendingEntry};
 use keyspace::events::Event;
-use keyspace::stream::{Group, Progress, Stream, StreamId};
 use std::collections::BTreeMap;
+use values::effect::stream::{ConsumerName, PendingEntry};
+use values::stream::{Group, Progress, Stream, StreamId};
 use wire::reply::Reply;
 
 /// XAUTOCLAIM looks at this many pending entries for each one that it may return.

@@ -2,9 +2,9 @@
 //!
 //! Deliberately not here: the bytes of a payload, which the crate `rdb` handles.
 
-use keyspace::effect::stream::PendingEntry;
-use keyspace::stream::{BlockLimits, Consumer, Counters, Group, Pending, Progress, Stream, StreamId};
-use keyspace::stream::{MessageName, ProducerState, Producers, Window};
+use values::effect::stream::PendingEntry;
+use values::stream::{BlockLimits, Consumer, Counters, Group, Pending, Progress, Stream, StreamId};
+use values::stream::{MessageName, ProducerState, Producers, Window};
 
 pub(crate) fn given(id: StreamId) -> rdb::StreamId {
     rdb::StreamId { ms: id.ms, seq: id.seq }

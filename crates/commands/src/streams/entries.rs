@@ -21,7 +21,7 @@ use engine::slices::{self, SliceCursor};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::events::Event;
-use keyspace::stream::{BlockLimits, Counters, ENTRY_BYTES_MAX, Stream, StreamId, Trim};
+use values::stream::{BlockLimits, Counters, ENTRY_BYTES_MAX, Stream, StreamId, Trim};
 use wire::reply::Reply;
 
 pub(crate) const READ: Spec = Spec {

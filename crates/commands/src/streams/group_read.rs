@@ -25,11 +25,11 @@ use engine::spec::{Arity, Flags, Keys, Share, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
 use keyspace::Kind;
-use keyspace::effect::stream::{ConsumerName, PendingEntry};
 use keyspace::events::Event;
-use keyspace::stream::{Consumer, Group, Pending, Stream, StreamId};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use values::effect::stream::{ConsumerName, PendingEntry};
+use values::stream::{Consumer, Group, Pending, Stream, StreamId};
 use wire::reply::Protocol;
 
 /// A waiting CLAIM runs again after at most this time, because XCLAIM can make an entry idle without waking it.

@@ -16,10 +16,10 @@ use engine::help::{HELP, help};
 use engine::refuse;
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::effect::stream::ConsumerName;
 use keyspace::events::Event;
-use keyspace::stream::{Consumer, Group, Progress, Stream, StreamId};
 use std::ops::ControlFlow;
+use values::effect::stream::ConsumerName;
+use values::stream::{Consumer, Group, Progress, Stream, StreamId};
 
 const SUBCOMMAND: Spec = Spec {
     arity: Arity::Exactly(5),

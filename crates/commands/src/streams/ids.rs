@@ -11,7 +11,7 @@
 
 use engine::call::Call;
 use engine::error::Error;
-use keyspace::stream::{Stream, StreamEntry, StreamId};
+use values::stream::{Stream, StreamEntry, StreamId};
 use wire::reply::Reply;
 
 /// Longest text of an id.

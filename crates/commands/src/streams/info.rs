@@ -12,8 +12,8 @@ use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::help::{HELP, help};
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
-use keyspace::stream::{Consumer, Group, Pending, Producers, Stream, StreamId};
 use std::ops::ControlFlow;
+use values::stream::{Consumer, Group, Pending, Producers, Stream, StreamId};
 use wire::reply::Reply;
 
 /// Entries of each list that FULL shows without COUNT.

@@ -13,9 +13,9 @@ use engine::error::{Error, Limit};
 use engine::refuse;
 use engine::spec::{Arity, Flags, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::stream::{MessageName, ProducerState, Producers, Stream, StreamId, Window};
 use std::borrow::Cow;
 use twox_hash::XxHash3_128;
+use values::stream::{MessageName, ProducerState, Producers, Stream, StreamId, Window};
 use wire::args::Args;
 
 const SECONDS_MAX: i64 = 86_400;

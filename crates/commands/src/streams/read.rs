@@ -13,8 +13,8 @@ use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Share, Spec};
 use engine::waiting::Wait;
 use keyspace::Kind;
-use keyspace::stream::{Stream, StreamId};
 use std::ops::Range;
+use values::stream::{Stream, StreamId};
 use wire::args::Args;
 use wire::reply::Protocol;
 

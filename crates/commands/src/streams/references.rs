@@ -12,9 +12,9 @@ use engine::error::Error;
 use engine::spec::{Arity, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::events::Event;
-use keyspace::stream::{Pending, Stream, StreamId, Trim};
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
+use values::stream::{Pending, Stream, StreamId, Trim};
 
 /// The reply for an id that does not exist or, for XACKDEL, is not pending.
 const NOT_FOUND: i64 = -1;

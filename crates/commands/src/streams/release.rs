@@ -13,11 +13,11 @@ use engine::error::{Error, Limit};
 use engine::refuse;
 use engine::spec::{Arity, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::effect::stream::{ConsumerName, PendingEntry};
-use keyspace::stream::{Consumer, Group, Pending};
 use rdb::NO_CONSUMER;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use values::effect::stream::{ConsumerName, PendingEntry};
+use values::stream::{Consumer, Group, Pending};
 
 /// The delivery count of an entry that has failed for good. Further deliveries do not raise it.
 const DELIVERY_COUNT_MAX: u64 = i64::MAX as u64;

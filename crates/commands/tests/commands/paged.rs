@@ -187,7 +187,7 @@ fn paged_collections_reply_as_unpaged_ones_do() {
     for (seed, templates) in (0..24).zip(TEMPLATES.iter().cycle()) {
         let (mut nodes, mut sessions) = ([Node::new(), Node::new()], [Node::connect(1), Node::connect(1)]);
         let mut dice = Dice { state: seed, first_ms: nodes[0].moment().now.0 as u64, elapsed_ms: 0 };
-        let limits = keyspace::stream::BlockLimits { entry_count_max: 5, bytes_max: 0 };
+        let limits = values::stream::BlockLimits { entry_count_max: 5, bytes_max: 0 };
         for node in &nodes {
             node.keyspace.set_stream_limits(limits);
         }

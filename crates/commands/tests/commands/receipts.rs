@@ -8,11 +8,11 @@ use engine::run::resolve;
 use engine::{Await, Flow, Session};
 use journal::Position;
 use keyspace::batch::batches;
-use keyspace::effect::read_receipts;
 use proptest::test_runner::{Config, TestRunner};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use values::effect::read_receipts;
 use wire::args::ArgsQueue;
 
 const CALL: CallId = CallId { run: 7, number: 300 };

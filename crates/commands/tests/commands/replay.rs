@@ -13,7 +13,6 @@ use engine::scripts::libraries;
 use engine::{Flags, Host, Spec};
 use env::Clock;
 use journal::RecordHead;
-use keyspace::databases::annotations_db;
 use keyspace::entry::{EntryRef, Stored};
 use keyspace::partition::has_expired;
 use keyspace::{Kind, Value};
@@ -22,6 +21,7 @@ use proptest::strategy::BoxedStrategy;
 use proptest::test_runner::{Config, TestCaseError, TestRunner};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use values::databases::annotations_db;
 
 /// Rounds of random steps until each command has written something.
 const ROUNDS_MAX: usize = 5;

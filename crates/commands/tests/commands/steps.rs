@@ -5,11 +5,11 @@
 use crate::harness::Node;
 use engine::{Await, Flow, Host, Session};
 use journal::{Position, Record, RecordKind};
-use keyspace::queue::JobNumber;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::strategy::BoxedStrategy;
 use std::collections::BTreeSet;
+use values::queue::JobNumber;
 
 /// How each write command is called: words in capitals stand for themselves, the others for what [`token`] makes of
 /// them. `|` separates alternatives.

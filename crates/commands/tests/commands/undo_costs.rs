@@ -13,8 +13,8 @@ use engine::nested::Origin;
 use engine::run::{Engine, Scratch, resolve};
 use engine::runner::{Mode, Runner, Work};
 use engine::{Flags, Session, Spec};
-use keyspace::pages::PAGE_BYTES_MAX;
 use std::sync::atomic::Ordering;
+use values::pages::PAGE_BYTES_MAX;
 use wire::args::ArgsQueue;
 
 /// What any transaction may allocate, and what each command may add: for its undo, its effects, its reply and its new element.

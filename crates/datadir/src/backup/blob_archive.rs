@@ -8,10 +8,10 @@ use blobs::{ReadError, Store, places};
 use env::{ReadMode, RealDisk};
 use journal::{Record, RecordHead};
 use keyspace::batch;
-use keyspace::effect::Effect;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use values::effect::Effect;
 
 /// The directory of the blob files in an archive.
 pub const BLOBS_DIR: &str = "blobs";

@@ -52,7 +52,7 @@ impl Order {
         let Some(order) = read_file::<Order>(data_dir, ORDER_FILE)? else { return Ok(()) };
         check_release(data_dir)?;
         // The following steps load checkpoints, and the first hash fixes the seed of the process.
-        keyspace::hasher::seed_once(order.members.hash_seed);
+        values::hasher::seed_once(order.members.hash_seed);
         let me = member_in(data_dir).filter(|_| order.is_listed);
         let leads = me.is_some_and(|me| order.members.role(me) == Some(Role::Voter));
         if leads {

@@ -55,4 +55,4 @@ pub use users::{Account, DeniedCounts, Users, users_generation};
 pub use vhosts::{VHOST_PREFIX, pattern_in_vhost, split_vhost};
 
 /// The hash that stores the AMQP exchanges, queues, bindings and policies of a database. Key patterns treat it specially.
-pub const TOPOLOGY_KEY: &[u8] = keyspace::databases::TOPOLOGY_KEY;
+pub const TOPOLOGY_KEY: &[u8] = values::databases::TOPOLOGY_KEY;

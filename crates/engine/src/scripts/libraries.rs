@@ -21,11 +21,11 @@ use crate::scripts::cache::next_stamp;
 use crate::scripts::declared_keys::Locks;
 use crate::scripts::run::load_library;
 use journal::{Journal, Position};
-use keyspace::error::ReadError;
 use keyspace::{Keyspace, LIBRARY_PARTITION, library};
 use script::{LibraryFunction, library_header};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use values::error::ReadError;
 
 /// A function of a library.
 #[derive(Debug)]

@@ -16,11 +16,11 @@
 //! the file's ID, the block's offset, its lengths and its data. So it holds only at its own place.
 
 use crate::checkpoint::{Damage, Refusal};
-use crate::error::ReadError;
 use base::checksum::{crc32c, crc32c_of};
 use env::{File, ReadMode};
 use std::borrow::Cow;
 use std::io;
+use values::error::ReadError;
 
 const MAGIC: [u8; 8] = *b"LARDERKF";
 const FORMAT: u32 = 2;

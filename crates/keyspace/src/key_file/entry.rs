@@ -9,13 +9,13 @@
 //! `key`, `expires` and the image are as in effects. `access` includes the [kept size](crate::size).
 
 use super::NEVER;
-use crate::effect::{put_expires, read_expires};
 use crate::entry::{EntryRef, Meta, Payload};
-use crate::home::Home;
 use crate::size::KeptSize;
-use crate::value::{Kind, Value, read_kind};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated, Version};
+use values::effect::{put_expires, read_expires};
+use values::home::Home;
+use values::value::{Kind, Value, read_kind};
 
 const BY_HOME: u8 = 32;
 const HAS_FIELDS: u8 = 64;

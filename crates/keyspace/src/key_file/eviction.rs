@@ -9,13 +9,13 @@
 
 use super::{Merge, can_be_cold};
 use crate::access::AccessClock;
-use crate::error::ReadError;
 use crate::keyspace::Keyspace;
 use crate::partition::{Partition, Pass};
 use crate::pieces::PieceLimits;
 use base::{PartitionId, TimeMs};
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
+use values::error::ReadError;
 
 /// A database of a partition with so many files has them merged by the thread that writes the next one. That slows writers down.
 const FILE_COUNT_MAX: usize = 24;

@@ -10,13 +10,13 @@ use super::entry::{FiledEntry, key_of};
 use super::filter::Filter;
 use super::salvage::intact;
 use super::{HeldFile, NEVER, rank_of};
-use crate::effect::read_expires;
 use base::{Reader, TimeMs, Truncated, Wait};
 use env::{File, ReadMode};
 use parking_lot::Mutex;
 use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use values::effect::read_expires;
 
 /// How many key files the process keeps open, and how many it may. Any other is opened for each read.
 static OPEN_COUNT: AtomicUsize = AtomicUsize::new(0);

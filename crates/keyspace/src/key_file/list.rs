@@ -14,11 +14,8 @@ use super::blocks::{BLOCK_HEAD_BYTES, FileError, body_of, damaged, read_exactly,
 use super::salvage::{OnDamage, intact, salvage};
 use super::{HeldFile, KeyFile, KeyStore, Listed, Merge, NEVER, can_be_cold};
 use crate::checkpoint::{self, Loaded};
-use crate::effect::{put_expires, read_expires};
 use crate::entry::{Entry, Stored};
-use crate::hasher::{Keyed, keyed};
 use crate::index::Copies;
-use crate::live::LiveBytes;
 use crate::partition::{Mark, Partition, home_bytes};
 use crate::size::table_bytes;
 use base::codec::put_varint;
@@ -27,6 +24,9 @@ use base::{Reader, Truncated, Version};
 use env::{File, ReadMode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use values::effect::{put_expires, read_expires};
+use values::hasher::{Keyed, keyed};
+use values::live::LiveBytes;
 
 /// A start loads a database of a partition at once if its files have at most this size, and if it fits.
 const PROMPT_BYTES_MAX: u64 = 1 << 20;

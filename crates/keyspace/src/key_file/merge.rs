@@ -8,7 +8,6 @@
 use super::blocks::{BUFFER_BYTES, FileError, body_of, damaged};
 use super::entry::{FiledEntry, key_of};
 use super::{KeyFile, NEVER, Writer, rank_of};
-use crate::hasher::{Keyed, keyed};
 use crate::keyspace::Keyspace;
 use crate::partition::Partition;
 use base::{PartitionId, Reader};
@@ -16,6 +15,7 @@ use env::ReadMode;
 use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use values::hasher::{Keyed, keyed};
 
 /// So many files of one tier are merged.
 const MERGED_COUNT_MIN: usize = 4;

@@ -49,8 +49,8 @@ pub use store::{Counters, DIR, HeldFile, KeyStore, Listed, partition_of, path};
 pub use waste::Waste;
 pub(crate) use writer::Writer;
 
-use crate::databases::annotated_db;
 use base::{DB_COUNT, TimeMs};
+use values::databases::annotated_db;
 
 /// Later than every deadline.
 pub(crate) const NEVER: TimeMs = TimeMs(i64::MAX);

@@ -3,7 +3,6 @@
 use super::entry::{FiledEntry, key_of, put_marker};
 use super::filter::Filter;
 use super::*;
-use crate::hasher::{Keyed, hash_bytes, keyed};
 use base::PartitionId;
 use env::{Disk, ReadMode};
 use proptest::prelude::*;
@@ -11,6 +10,7 @@ use sim::SimDisk;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use values::hasher::{Keyed, hash_bytes, keyed};
 
 /// Every stored file depends on these numbers, whichever version of the library computes them.
 #[test]

@@ -8,9 +8,9 @@
 
 use super::writer::BLOCK_BYTES;
 use super::{FileError, KeyFile, Merge};
-use crate::hasher::{hash_bytes, keyed};
 use crate::partition::Partition;
 use std::sync::Arc;
+use values::hasher::{hash_bytes, keyed};
 
 /// A sample covers about this much of the files. That is at least 64 entries, unless they are larger than a block.
 const SAMPLE_BYTES: u64 = 256 << 10;

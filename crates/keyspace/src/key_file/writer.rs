@@ -4,13 +4,13 @@ use super::blocks::{BLOCK_HEAD_BYTES, BUFFER_BYTES, header, put_block};
 use super::filter::Filter;
 use super::store::Name;
 use super::{KeyFile, KeyStore, Listed, NEVER, rank_of};
-use crate::effect::put_expires;
 use base::codec::{put_bytes, put_varint};
 use base::{PartitionId, TimeMs};
 use env::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use values::effect::put_expires;
 
 /// The size of a page of the system's cache. A block ends at the latest with the entry that reaches it.
 pub(super) const BLOCK_BYTES: usize = 4 << 10;
@@ -57,7 +57,7 @@ impl Writer {
     pub fn create(store: &Arc<KeyStore>, partition: PartitionId) -> io::Result<Writer> {
         let (name, file) = store.create(partition)?;
         Ok(Writer {
-            buffer: header(name.id, crate::hasher::keyed().seed),
+            buffer: header(name.id, values::hasher::keyed().seed),
             listed: Listed { id: name.id, bytes: 0, entry_count: 0, index_offset: 0, due: NEVER },
             name,
             file,

@@ -14,15 +14,15 @@
 use super::{Db, Partition, SavedAccess};
 use crate::checkpoint::Header;
 use crate::entry::{Entry, Meta, Payload};
-use crate::hasher::hash_bytes;
-use crate::home::Home;
 use crate::index::Index;
 use crate::key_file::{FileList, Files, KeyFile, Totals};
 use crate::size::KeptSize;
-use crate::value::Kind;
 use base::{TimeMs, Version};
 use journal::Position;
 use std::sync::Arc;
+use values::hasher::hash_bytes;
+use values::home::Home;
+use values::value::Kind;
 
 /// While no key is cold, there may be one note for so many keys, and `NOTE_COUNT_MIN` more.
 const KEYS_PER_NOTE: usize = 8;

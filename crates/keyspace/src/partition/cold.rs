@@ -14,19 +14,19 @@ use super::{Db, Expiring, Partition, fields_deadline, home_bytes};
 use crate::access::AccessClock;
 use crate::checkpoint::INLINE_BYTES_MAX;
 use crate::entry::{EntryRef, Stored};
-use crate::error::ReadError;
-use crate::hasher::hash_bytes;
-use crate::home::{Home, segment_of};
 use crate::index::{Copies, Purpose};
 use crate::key_file::entry::{FiledEntry, due_of};
 use crate::key_file::{FileError, KeyFile, NEVER, Totals};
-use crate::table::{Place, point_of};
-use crate::value::Kind;
 use base::{TimeMs, Truncated, Version};
 use env::ReadMode;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use values::error::ReadError;
+use values::hasher::hash_bytes;
+use values::home::{Home, segment_of};
+use values::table::{Place, point_of};
+use values::value::Kind;
 
 /// One step of an eviction reads one of so many buckets of a table, within these bounds.
 const EVICTION_STEPS: usize = 128;

@@ -3,10 +3,10 @@
 
 use super::{Expiring, Partition, Stamp, next_field_expiry};
 use crate::entry::{Meta, Payload, Stored};
-use crate::hasher::hash_bytes;
-use crate::home::Home;
-use crate::value::{Kind, Value};
 use base::{TimeMs, Version};
+use values::hasher::hash_bytes;
+use values::home::Home;
+use values::value::{Kind, Value};
 
 impl Partition {
     /// Calls `change` with the collection of this kind at `key`. If the key is absent and `create` is true, creates it

@@ -4,10 +4,10 @@
 
 use super::{Db, Partition};
 use crate::entry::{EntryRef, Stored};
-use crate::hasher::hash_bytes;
-use crate::value::Value;
 use base::TimeMs;
 use std::ops::ControlFlow;
+use values::hasher::hash_bytes;
+use values::value::Value;
 
 /// What expires at a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,9 +1,9 @@
 //! How changes to a hash are applied.
 
 use super::{Applied, Partition, Stamp};
-use crate::effect::HashChange;
-use crate::value::{Kind, Value};
 use base::Truncated;
+use values::effect::HashChange;
+use values::value::{Kind, Value};
 
 impl Partition {
     /// # Errors

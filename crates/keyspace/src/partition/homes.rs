@@ -15,18 +15,18 @@ use super::string::shared_payload;
 use super::{Db, Expiring, Partition, fields_deadline};
 use crate::batch::{Image, home_in};
 use crate::checkpoint::INLINE_BYTES_MAX;
-use crate::databases::BODIES_DB;
-use crate::effect::Effect;
 use crate::entry::{Entry, Payload, Stored};
-use crate::hasher::hash_bytes;
-use crate::home::Home;
-use crate::limits::SHARED_BYTES_MIN;
 use crate::size::KeptSize;
-use crate::table::Place;
-use crate::value::{Kind, Value};
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
 use journal::{Journal, RecordHead, RecordKind, Reserve};
 use std::borrow::Cow;
+use values::databases::BODIES_DB;
+use values::effect::Effect;
+use values::hasher::hash_bytes;
+use values::home::Home;
+use values::limits::SHARED_BYTES_MIN;
+use values::table::Place;
+use values::value::{Kind, Value};
 
 /// Bytes that an entry occupies in the segment of its home: the value, the key, and the record overhead.
 #[inline]

@@ -6,22 +6,22 @@
 //! Invariant: inverse effects add before they remove, so the collection is never empty in between.
 
 use super::{Db, Partition, Stamp, has_expired};
-use crate::effect::sorted_set::{SortedSetChange, put_sorted_set_put, put_sorted_set_remove};
-use crate::effect::stream::StreamChange;
-use crate::effect::{self, Effect, Gathered, HashChange, Items, ListChange, SetChange};
 use crate::entry::Stored;
-use crate::filter::SavedBits;
-use crate::hash::{Field, Hash};
-use crate::list::{End, List};
-use crate::queue::SavedQueue;
-use crate::set::Set;
-use crate::sorted_set::SortedSet;
-use crate::stream::SavedStream;
-use crate::table::Place;
-use crate::value::{Kind, Value};
 use base::{Reader, TimeMs};
 use smallvec::SmallVec;
 use std::ops::{ControlFlow, Range};
+use values::bloom_filter::SavedBits;
+use values::effect::sorted_set::{SortedSetChange, put_sorted_set_put, put_sorted_set_remove};
+use values::effect::stream::StreamChange;
+use values::effect::{self, Effect, Gathered, HashChange, Items, ListChange, SetChange};
+use values::hash::{Field, Hash};
+use values::list::{End, List};
+use values::queue::SavedQueue;
+use values::set::Set;
+use values::sorted_set::SortedSet;
+use values::stream::SavedStream;
+use values::table::Place;
+use values::value::{Kind, Value};
 
 /// If a trim removes this many bytes of a list, the undo log takes whole chunks instead of copying the elements.
 const DETACHED_BYTES_MIN: usize = 256 << 10;
@@ -232,7 +232,7 @@ impl Db {
             return None;
         }
         if value.kind() == Kind::List {
-            self.abort_pieces(crate::hasher::hash_bytes(effect.key()?));
+            self.abort_pieces(values::hasher::hash_bytes(effect.key()?));
         }
         self.forget_home(place);
         self.index.change_value(place, |value| match (value, effect) {

@@ -1,8 +1,8 @@
 //! How changes to a list are applied.
 
 use super::{Applied, Partition, Stamp};
-use crate::effect::ListChange;
-use crate::value::{Kind, Value};
+use values::effect::ListChange;
+use values::value::{Kind, Value};
 
 impl Partition {
     /// Applies a change to the list at `key`.

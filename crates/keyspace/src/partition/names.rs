@@ -1,10 +1,10 @@
 //! Applies changes to blob names, and keeps their keys in order.
 
 use super::{Applied, Partition, Stamp};
-use crate::effect::run::RunChange;
 use crate::names::BlobFileChanges;
-use crate::value::{Kind, Value};
 use std::ops::Bound;
+use values::effect::run::RunChange;
+use values::value::{Kind, Value};
 
 /// Memory overhead of one body.
 const FRAME_BYTES: usize = 64;

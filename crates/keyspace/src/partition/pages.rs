@@ -6,16 +6,16 @@
 
 use super::Partition;
 use crate::entry::{Payload, Stored};
-use crate::error::ReadError;
 use crate::fetch::Spilled;
-use crate::hasher::hash_bytes;
-use crate::home::Home;
-use crate::pages::{At, Hand, PageId, PageMap};
-use crate::value::Value;
 use base::TimeMs;
 use journal::{Journal, Position};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use values::error::ReadError;
+use values::hasher::hash_bytes;
+use values::home::Home;
+use values::pages::{At, Hand, PageId, PageMap};
+use values::value::Value;
 
 /// The maps that one step of a walk may pass without finding work.
 const IDLE_MAPS_MAX: usize = 64;

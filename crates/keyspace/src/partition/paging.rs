@@ -14,22 +14,22 @@
 //! Invariant: `Db::conversion` belongs to a key that was not deleted, replaced or spilled since.
 
 use super::{Db, Partition};
-use crate::databases::{LIBRARY_DB, TOPOLOGY_KEY, annotated_db};
-use crate::effect::sorted_set::SortedSetChange;
-use crate::effect::{Effect, HashChange, SetChange};
 use crate::entry::{Entry, Stored};
-use crate::hash::{self, Hash};
-use crate::hasher::hash_bytes;
-use crate::headroom::Formats;
-use crate::list::{self, List};
-use crate::paged_bytes::PagedBytes;
-use crate::pages::{At, CHANGED_PAGE_COUNT_MIN, Hand, NameMap, PAGE_BYTES_MAX, PAGE_COUNT_MIN, PageMap, PageWriter};
-use crate::set::{Set, SetForm};
-use crate::sorted_set::{self, Direction, Scored, SortedSet};
-use crate::stream;
-use crate::table::Place;
-use crate::value::Value;
 use base::TimeMs;
+use values::databases::{LIBRARY_DB, TOPOLOGY_KEY, annotated_db};
+use values::effect::sorted_set::SortedSetChange;
+use values::effect::{Effect, HashChange, SetChange};
+use values::hash::{self, Hash};
+use values::hasher::hash_bytes;
+use values::headroom::Formats;
+use values::list::{self, List};
+use values::pages::{At, CHANGED_PAGE_COUNT_MIN, Hand, NameMap, PAGE_BYTES_MAX, PAGE_COUNT_MIN, PageMap, PageWriter};
+use values::set::{Set, SetForm};
+use values::sorted_set::{self, Direction, Scored, SortedSet};
+use values::stream;
+use values::string::PagedBytes;
+use values::table::Place;
+use values::value::Value;
 
 /// The work of one step, in full pages. With the usual size, that takes about a millisecond.
 const STEP_PAGES: usize = 24;

@@ -14,18 +14,18 @@
 use super::changes::{Filed, Mark, Note, Progress};
 use super::{Db, Partition};
 use crate::checkpoint::{BlockWriter, INLINE_BYTES_MAX, needs_home};
-use crate::databases::{CATALOG_DB, LIBRARY_DB, TRANSFERS_DB};
 use crate::entry::{EntryRef, Stored};
-use crate::hasher::hash_bytes;
 use crate::key_file::entry::{due_of, put_entry, put_marker};
 use crate::key_file::{FileList, KeyFile, KeyStore, NEVER, Totals, Writer, rank_of};
 use crate::pieces::{PieceLimits, stays_resident};
-use crate::table::{POINT_END, Place};
-use crate::value::Kind;
 use base::{PartitionId, TimeMs, Version};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use values::databases::{CATALOG_DB, LIBRARY_DB, TRANSFERS_DB};
+use values::hasher::hash_bytes;
+use values::table::{POINT_END, Place};
+use values::value::Kind;
 
 /// A database of a partition stays in the root while it takes less memory than this. With 64 partitions, a checkpoint then rewrites
 /// less than 1 MiB of it.

@@ -1,12 +1,12 @@
 //! How changes to a queue are applied.
 
 use super::{Applied, Partition, Stamp};
-use crate::databases::bodies_db;
-use crate::effect::queue::QueueChange;
 use crate::entry::Stored;
-use crate::queue::{JobNumber, Queue, SharedBodyId};
-use crate::value::{Kind, Value};
 use std::collections::BTreeMap;
+use values::databases::bodies_db;
+use values::effect::queue::QueueChange;
+use values::queue::{JobNumber, Queue, SharedBodyId};
+use values::value::{Kind, Value};
 
 impl Partition {
     pub(super) fn change_queue(&mut self, db: u8, key: &[u8], change: &QueueChange<'_>, stamp: &Stamp) -> Applied {
@@ -156,10 +156,10 @@ impl Partition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::effect::Effect;
-    use crate::effect::queue::{RemovalReason, put_add, put_remove};
-    use crate::queue::{JobOptions, NewJob};
     use base::{PartitionId, Reader, TimeMs, Version};
+    use values::effect::Effect;
+    use values::effect::queue::{RemovalReason, put_add, put_remove};
+    use values::queue::{JobOptions, NewJob};
 
     #[test]
     fn a_key_with_an_empty_queue_is_deleted() {

@@ -1,4 +1,4 @@
-//! Frees memory under the partition's lock, for a transaction, a replay or a load that has used up the [headroom](crate::headroom).
+//! Frees memory under the partition's lock, for a transaction, a replay or a load that has used up the [headroom](values::headroom).
 //!
 //! Deliberately not here: which values the node spills between commands.
 //!
@@ -6,18 +6,18 @@
 //! committed yet.
 
 use super::{Applied, Partition, Stamp, bytes_to_page};
-use crate::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT};
 use crate::entry::Payload;
-use crate::hash::{self, Hash};
-use crate::headroom::Headroom;
-use crate::home::Home;
-use crate::list::{self, List};
-use crate::pages::{NameMap, PAGE_COUNT_MIN, PageMap, PageWriter};
-use crate::set::Set;
-use crate::sorted_set::{self, SortedSet};
-use crate::value::{Kind, Value};
 use base::{TimeMs, Truncated, Version};
 use std::sync::Arc;
+use values::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT};
+use values::hash::{self, Hash};
+use values::headroom::Headroom;
+use values::home::Home;
+use values::list::{self, List};
+use values::pages::{NameMap, PAGE_COUNT_MIN, PageMap, PageWriter};
+use values::set::Set;
+use values::sorted_set::{self, SortedSet};
+use values::value::{Kind, Value};
 
 /// A collection takes up to this many times its image in memory.
 const EXPANSION: usize = 3;

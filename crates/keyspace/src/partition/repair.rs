@@ -6,14 +6,14 @@
 
 use super::{Partition, Stamp};
 use crate::entry::Stored;
-use crate::error::Stop;
 use crate::fetch::Spilled;
-use crate::home::Home;
-use crate::pages::{PageId, PageRange, PageWriter, catch_unreadable};
-use crate::value::{Kind, Value};
 use base::number::format_i64;
 use base::{TimeMs, Version};
 use journal::Position;
+use values::error::Stop;
+use values::home::Home;
+use values::pages::{PageId, PageRange, PageWriter, catch_unreadable};
+use values::value::{Kind, Value};
 
 /// The bytes that one step moves into the pages of a paged collection.
 const STEP_BYTES: usize = 128 << 10;

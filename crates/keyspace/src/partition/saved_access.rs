@@ -11,9 +11,9 @@
 
 use super::{Db, Partition};
 use crate::entry::{ACCESS_BITS, Meta};
-use crate::hasher::hash_bytes;
-use crate::table::{CURSOR_BITS, POINT_END, point_of};
 use base::Version;
+use values::hasher::hash_bytes;
+use values::table::{CURSOR_BITS, POINT_END, point_of};
 
 const POINT_SHIFT: u32 = u64::BITS - CURSOR_BITS;
 const LOADED: u64 = 1 << (POINT_SHIFT - 1);

@@ -1,9 +1,9 @@
 //! How changes to a set are applied.
 
 use super::{Applied, Partition, Stamp};
-use crate::effect::SetChange;
-use crate::value::{Kind, Value};
 use base::Truncated;
+use values::effect::SetChange;
+use values::value::{Kind, Value};
 
 impl Partition {
     /// # Errors

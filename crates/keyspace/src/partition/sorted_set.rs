@@ -1,9 +1,9 @@
 //! How changes to a sorted set are applied.
 
 use super::{Applied, Partition, Stamp};
-use crate::effect::sorted_set::SortedSetChange;
-use crate::value::{Kind, Value};
 use base::Truncated;
+use values::effect::sorted_set::SortedSetChange;
+use values::value::{Kind, Value};
 
 impl Partition {
     pub(super) fn change_sorted_set(

@@ -4,12 +4,12 @@
 //! checkpoint holds an older value of a key that a later record replaces.
 
 use super::{Applied, Partition, Stamp};
-use crate::effect::stream::StreamChange;
 use crate::entry::{Payload, Stored};
-use crate::home::Home;
-use crate::table::Place;
-use crate::value::Value;
 use base::Truncated;
+use values::effect::stream::StreamChange;
+use values::home::Home;
+use values::table::Place;
+use values::value::Value;
 
 impl Partition {
     pub(super) fn change_stream(

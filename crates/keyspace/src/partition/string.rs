@@ -4,12 +4,12 @@
 
 use super::{Applied, Partition, Stamp};
 use crate::entry::{Payload, Stored};
-use crate::home::Home;
-use crate::limits::{SHARED_BYTES_MIN, STRING_BYTES_MAX};
-use crate::table::Place;
-use crate::value::{Kind, Value};
 use base::number::parse_i64;
 use base::{SharedBytes, TimeMs, Truncated};
+use values::home::Home;
+use values::limits::{SHARED_BYTES_MIN, STRING_BYTES_MAX};
+use values::table::Place;
+use values::value::{Kind, Value};
 
 /// Strings up to this length stay in their key's block when they are changed in place. Longer ones move into a growable
 /// buffer, so that APPEND takes constant time on average.

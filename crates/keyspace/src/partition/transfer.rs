@@ -12,14 +12,14 @@
 //! Invariant: the string and the segments of its pages stay until a cycle of checkpoints that began later is installed.
 
 use super::{Applied, Garbage, Partition, Stamp};
-use crate::databases::TRANSFERS_DB;
 use crate::entry::{Payload, Stored};
-use crate::hasher::hash_bytes;
-use crate::home::Home;
-use crate::pages::{Rebuild, Snapshot};
-use crate::value::{Kind, Value, read_kind};
 use base::codec::put_bytes;
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
+use values::databases::TRANSFERS_DB;
+use values::hasher::hash_bytes;
+use values::home::Home;
+use values::pages::{Rebuild, Snapshot};
+use values::value::{Kind, Value, read_kind};
 
 impl Partition {
     /// Stores the value of `source`, which must not be spilled, as the transfer `name`.

@@ -19,16 +19,16 @@
 use super::inverse::Inverse;
 use super::release::SPILLED_BYTES_MIN;
 use super::{Applied, Db, ExpiredCounts, Expiring, Flushed, Garbage, Partition, Stamp, has_expired};
-use crate::effect::Effect;
 use crate::entry::{EntryRef, Meta, Payload, Stored};
-use crate::hasher::hash_bytes;
-use crate::home::Home;
-use crate::pages::PageMap;
-use crate::stream::{MapName, SavedMap};
-use crate::table::Place;
-use crate::value::{Kind, Value};
 use base::{DB_COUNT, TimeMs, Truncated, Version};
 use std::ops::Range;
+use values::effect::Effect;
+use values::hasher::hash_bytes;
+use values::home::Home;
+use values::pages::PageMap;
+use values::stream::{MapName, SavedMap};
+use values::table::Place;
+use values::value::{Kind, Value};
 
 /// A larger value that has a home is not kept in memory for a rollback.
 const KEPT_VALUE_BYTES_MAX: usize = 1 << 10;

@@ -4,17 +4,17 @@
 
 use super::{Db, Partition};
 use crate::entry::EntryRef;
-use crate::error::ReadError;
-use crate::hasher::hash_bytes;
 use crate::index::{Copies, Index};
 use crate::key_file::Merge;
-use crate::table::{CURSOR_BITS, POINT_END};
 use std::ops::{Range, RangeInclusive};
+use values::error::ReadError;
+use values::hasher::hash_bytes;
+use values::table::{CURSOR_BITS, POINT_END};
 
 /// The keys that a window with cold keys is meant to have, whatever its caller asks for.
 const WINDOW_KEYS: RangeInclusive<usize> = 8..=1024;
 
-/// A range of the points of a scan; see [`point_of`](crate::table::point_of).
+/// A range of the points of a scan; see [`point_of`](values::table::point_of).
 pub(crate) struct Points(pub Range<u64>);
 
 impl Points {

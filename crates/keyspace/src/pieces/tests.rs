@@ -5,19 +5,27 @@
 
 use super::*;
 use crate::checkpoint::{self, BlockWriter, Header};
-use crate::effect::{put_delete, put_expire, put_hash_delete, put_hash_expire, put_hash_set, put_image};
-use crate::effect::{put_set_add, put_set_remove, queue as queue_effects, sorted_set as scored_effects};
-use crate::queue::{Failure, JobNumber, JobOptions, JobState, NewJob, Outcome, Repeat, Settings};
-use crate::random::Random;
-use crate::stream::Progress;
 use base::DB_COUNT;
 use journal::Position;
+use sim::Random;
+use values::effect::{put_delete, put_expire, put_hash_delete, put_hash_expire, put_hash_set, put_image};
+use values::effect::{put_set_add, put_set_remove, queue as queue_effects, sorted_set as scored_effects};
+use values::queue::{Failure, JobNumber, JobOptions, JobState, NewJob, Outcome, Repeat, Settings};
+use values::stream::Progress;
 
 const KEY: &[u8] = b"large";
 const KINDS: [Kind; 7] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Queue, Kind::Bloom];
 /// Number of different elements.
 const NAMES_COUNT: u64 = 4_000;
 const SMALL: PieceLimits = PieceLimits { value_bytes_min: 0, piece_bytes_max: 400, element_count_max: 12 };
+
+/// The body of a job repeats its name so often. A block of a queue then has only a few jobs, and their bodies can spill.
+const BODY_FACTOR: usize = 400;
+
+/// The limits with which a piece has about a dozen elements.
+fn small_for(kind: Kind) -> PieceLimits {
+    if kind == Kind::Queue { PieceLimits { piece_bytes_max: 120 * BODY_FACTOR, ..SMALL } } else { SMALL }
+}
 
 /// A partition, and its journal.
 struct Live {
@@ -79,10 +87,10 @@ impl Live {
             _ => bloom::Shape::new(NAMES_COUNT + 500, 1e-40, Some(1)),
         };
         if let Some(shape) = shape {
-            crate::effect::FilterChange::Shape(&shape.encode()).put(out, 0, KEY);
+            values::effect::FilterChange::Shape(&shape.encode()).put(out, 0, KEY);
         }
         for _ in 0..count {
-            crate::effect::FilterChange::Add(bloom::ItemHash::of(&name(self.random.below(1 << 30)))).put(out, 0, KEY);
+            values::effect::FilterChange::Add(bloom::ItemHash::of(&name(self.random.below(1 << 30)))).put(out, 0, KEY);
         }
     }
 
@@ -217,7 +225,7 @@ impl Live {
             let key = (self.random.below(4) == 0).then_some(&key[..]);
             let due = (self.random.below(8) == 0).then_some(TimeMs(9));
             let options = JobOptions { key, due, expires: key.map(|_| TimeMs(90)), ..JobOptions::default() };
-            let (number, body) = (JobNumber(self.entries_added), &name(self.entries_added)[..]);
+            let (number, body) = (JobNumber(self.entries_added), &name(self.entries_added).repeat(BODY_FACTOR)[..]);
             let priority = self.random.below(3) as u8;
             queue_effects::put_add(out, 0, KEY, &NewJob { number, priority, added_at: TimeMs(5), options, body });
             if let Some(key) = key {
@@ -350,7 +358,7 @@ fn pieces_and_the_journal_behind_them_are_the_value() {
         for seed in 0..12 {
             let mut live = Live::new(seed);
             live.fill(kind);
-            let (file, seen) = write(&mut live, kind, SMALL);
+            let (file, seen) = write(&mut live, kind, small_for(kind));
             (pieces, rows) = (pieces + seen.piece_count, rows + seen.row_count);
             for _ in 0..live.random.below(50) {
                 live.change(kind);

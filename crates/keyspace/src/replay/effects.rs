@@ -5,14 +5,14 @@
 
 use super::ReplayError;
 use crate::batch::home_in;
-use crate::effect::{Effect, TransferId};
 use crate::entry::Stored;
 use crate::fetch::{Fetch, Spilled};
-use crate::hasher::hash_bytes;
-use crate::headroom::Headroom;
 use crate::partition::{Partition, Stamp};
 use crate::share::is_selected;
 use base::Reader;
+use values::effect::{Effect, TransferId};
+use values::hasher::hash_bytes;
+use values::headroom::Headroom;
 
 /// A batch that is being replayed.
 pub(super) struct BatchReplay<'b> {

@@ -10,10 +10,10 @@
 //! Invariant: libraries and catalog rows are not rolled back, because the server acts on them before the commit.
 
 use super::Tx;
-use crate::databases::{CATALOG_DB, LIBRARY_DB, LIBRARY_PARTITION};
-use crate::effect::Effect;
 use crate::partition::UndoMark;
 use base::{PartitionId, Reader};
+use values::databases::{CATALOG_DB, LIBRARY_DB, LIBRARY_PARTITION};
+use values::effect::Effect;
 
 /// Knows how much memory the process has left.
 pub trait UndoMemory: Sync {

@@ -11,11 +11,11 @@
 
 use super::parts::{Part, Parts};
 use super::{Stop, Tx};
-use crate::databases::{TOPOLOGY_KEY, TOPOLOGY_SLOT, bodies_db};
-use crate::effect;
 use crate::entry::Stored;
-use crate::hash::{Field, Hash};
-use crate::value::{Kind, Value};
+use values::databases::{TOPOLOGY_KEY, TOPOLOGY_SLOT, bodies_db};
+use values::effect;
+use values::hash::{Field, Hash};
+use values::value::{Kind, Value};
 
 /// The key prefix of a queue's marker.
 const MARK_PREFIX: &[u8] = b"amqp:queue:";
@@ -27,12 +27,10 @@ pub(super) fn is_amqp_entry(name: &[u8]) -> bool {
     name == TOPOLOGY_KEY || name.starts_with(MARK_PREFIX)
 }
 
-impl Field<'_> {
-    /// Whether this is a row of the topology as earlier releases stored it in the ordinary key (`api/amqp/src/rows.rs`).
-    pub fn is_legacy_topology_row(&self) -> bool {
-        const PREFIXES: [&[u8]; 4] = [b"exchange:", b"queue:", b"binding:", b"rule:"];
-        self.value.first() == Some(&1) && PREFIXES.iter().any(|prefix| self.name.starts_with(prefix))
-    }
+/// Whether this is a row of the topology as earlier releases stored it in the ordinary key (`api/amqp/src/rows.rs`).
+pub fn is_legacy_topology_row(field: &Field<'_>) -> bool {
+    const PREFIXES: [&[u8]; 4] = [b"exchange:", b"queue:", b"binding:", b"rule:"];
+    field.value.first() == Some(&1) && PREFIXES.iter().any(|prefix| field.name.starts_with(prefix))
 }
 
 impl Tx<'_> {
@@ -53,7 +51,7 @@ impl Tx<'_> {
     pub fn has_legacy_topology(&mut self) -> bool {
         let found = self.peek(TOPOLOGY_KEY);
         let has_rows = |found| match self.entry(found).stored() {
-            Stored::Boxed(Value::Hash(hash)) => hash.iter().any(|field| field.is_legacy_topology_row()),
+            Stored::Boxed(Value::Hash(hash)) => hash.iter().any(|field| is_legacy_topology_row(&field)),
             _ => true,
         };
         found.is_some_and(|found| found.kind == Kind::Hash && !self.has_hidden_topology() && has_rows(found))

@@ -3,14 +3,14 @@
 use super::parts::Part;
 use super::{FoundKey, Stop, Tx};
 use crate::annotations::{Element, decode_version, encode_version, version_after};
-use crate::databases::{LIBRARY_DB, annotated_db, annotations_db};
-use crate::effect::sorted_set::{SortedSetChange, put_sorted_set_remove};
-use crate::effect::{self, Effect, HashChange, SetChange};
 use crate::entry::Stored;
-use crate::hash::Hash;
 use crate::partition::has_expired;
-use crate::value::{Kind, Value};
 use base::{Reader, TimeMs};
+use values::databases::{LIBRARY_DB, annotated_db, annotations_db};
+use values::effect::sorted_set::{SortedSetChange, put_sorted_set_remove};
+use values::effect::{self, Effect, HashChange, SetChange};
+use values::hash::Hash;
+use values::value::{Kind, Value};
 
 /// Size limit for one update of an annotation. A larger one might not fit in the record of the change that caused it,
 /// so the annotation is deleted instead.

@@ -5,12 +5,12 @@
 //! not be committed; see [`Tx::take_damage`].
 
 use super::{FoundKey, Stop, Tx};
-use crate::databases::{annotated_db, annotations_db};
 use crate::fetch::Spilled;
 use crate::key_file::can_be_cold;
 use crate::partition::Partition;
 use env::ReadMode;
 use std::ops::ControlFlow;
+use values::databases::{annotated_db, annotations_db};
 
 /// The most keys that one transaction loads or asks to be fetched before it runs.
 const LOADED_AHEAD_MAX: usize = 1024;

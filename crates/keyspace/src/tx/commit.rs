@@ -53,7 +53,7 @@ impl Tx<'_> {
             part.begin_effect(self.spare);
         }
         let end = part.effects.len();
-        crate::effect::put_receipt(&mut part.effects, receipt);
+        values::effect::put_receipt(&mut part.effects, receipt);
         let added_bytes = part.effects.len() - end;
         part.effects.rotate_right(added_bytes);
     }

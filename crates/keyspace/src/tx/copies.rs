@@ -8,15 +8,15 @@
 //! Invariant: changes are applied to the keys as they were copied, and at the time at which they were made.
 
 use super::{BEGINNING, Stop, Tx};
-use crate::databases::{LIBRARY_DB, annotations_db};
-use crate::effect::{Effect, put_expires, read_expires};
 use crate::entry::Stored;
 use crate::events::Notice;
-use crate::home::Home;
 use crate::partition::{Stamp, has_expired};
-use crate::value::read_kind;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated, Version};
+use values::databases::{LIBRARY_DB, annotations_db};
+use values::effect::{Effect, put_expires, read_expires};
+use values::home::Home;
+use values::value::read_kind;
 
 /// Reads the next effect, which must change one key. Returns that key, and the bytes of the effect.
 ///
@@ -116,7 +116,7 @@ impl Tx<'_> {
         }
         let Ok(Some(hash)) = self.hash(key) else { return false };
         let is_any_due = || hash.count_expired(now) < hash.count_expired(time);
-        has_expired(hash.next_expiry(), time) && crate::pages::catch_unreadable(is_any_due).unwrap_or(false)
+        has_expired(hash.next_expiry(), time) && values::pages::catch_unreadable(is_any_due).unwrap_or(false)
     }
 
     /// Appends a copy of `key`, if it exists.

@@ -1,9 +1,9 @@
 //! JSON documents in a transaction. Here, a document is only bytes.
 
 use super::{Stop, Tx};
-use crate::effect;
-use crate::value::{Kind, Value};
 use std::ops::Range;
+use values::effect;
+use values::value::{Kind, Value};
 
 impl Tx<'_> {
     /// The text of the document at `key`.

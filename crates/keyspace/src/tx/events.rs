@@ -2,13 +2,13 @@
 //! [`crate::events`].
 
 use super::{FoundKey, Tx};
-use crate::databases::LIBRARY_DB;
-use crate::effect::{Applied, Effect, HashChange};
 use crate::events::{CommitReport, Event, KeyEvent, Message, Notice, RecordId};
 use crate::partition::has_expired;
 use base::{DbId, Reader};
 use journal::Position;
 use smallvec::SmallVec;
+use values::databases::LIBRARY_DB;
+use values::effect::{Applied, Effect, HashChange};
 
 impl Tx<'_> {
     /// Reports an event of `key` in the selected database, if it is wanted. Call it after the change, with Redis's name

@@ -2,14 +2,14 @@
 
 use super::Tx;
 use super::parts::Part;
-use crate::effect;
 use crate::entry::Stored;
 use crate::fetch::{self, Spilled};
 use crate::partition::{ExpiredCounts, Expiring, has_expired};
-use crate::queue::JobNumber;
-use crate::value::Value;
 use journal::ReadMode;
 use std::ops::ControlFlow;
+use values::effect;
+use values::queue::JobNumber;
+use values::value::Value;
 
 /// The paged hashes of one batch. Each of their fields may need a page.
 const PAGED_COUNT_MAX: usize = 4;

@@ -15,13 +15,13 @@
 use super::Tx;
 use super::amqp::is_amqp_entry;
 use super::shared_bodies::is_shared_entry;
-use crate::databases::bodies_db;
-use crate::effect;
 use crate::entry::Stored;
 use crate::moment::Shortage;
 use crate::reserve::Claim;
-use crate::value::Kind;
 use std::collections::{BTreeMap, BTreeSet};
+use values::databases::bodies_db;
+use values::effect;
+use values::value::Kind;
 
 /// Upper bound for the bytes of a deletion in a record, without the key.
 const DELETION_BYTES: usize = 8;

@@ -1,11 +1,11 @@
 //! Hashes in a transaction.
 
 use super::{Stop, Tx};
-use crate::effect;
 use crate::entry::Stored;
-use crate::hash::Hash;
-use crate::value::{Kind, Value};
 use base::TimeMs;
+use values::effect;
+use values::hash::Hash;
+use values::value::{Kind, Value};
 
 impl Tx<'_> {
     /// The hash at `key`. Some of its fields may have expired.

@@ -1,11 +1,11 @@
 //! Lists in a transaction.
 
 use super::{Stop, Tx};
-use crate::effect;
 use crate::entry::Stored;
-use crate::list::{End, List};
-use crate::pages::has_met_unreadable;
-use crate::value::{Kind, Value};
+use values::effect;
+use values::list::{End, List};
+use values::pages::has_met_unreadable;
+use values::value::{Kind, Value};
 
 impl Tx<'_> {
     /// The list at `key`.

@@ -4,15 +4,15 @@
 //! databases.
 
 use super::{FoundKey, Stop, Tx};
-use crate::databases::{BODIES_DB, NAMES_DB};
-use crate::effect;
-use crate::effect::run::{put_blob_files, put_run_cut, put_run_put, put_run_remove};
 use crate::entry::Stored;
 use crate::names::{BLOB_COPIES_KEY, List, access_key_key, body_key, bucket_key, owner_of, settings_key};
-use crate::run::Run;
-use crate::value::{Kind, Value};
 use base::BlobFileId;
 use std::ops::ControlFlow;
+use values::databases::{BODIES_DB, NAMES_DB};
+use values::effect;
+use values::effect::run::{put_blob_files, put_run_cut, put_run_put, put_run_remove};
+use values::run::Run;
+use values::value::{Kind, Value};
 
 /// A longer run is split in two.
 const RUN_BYTES_MAX: usize = 32 << 10;

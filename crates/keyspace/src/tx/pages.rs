@@ -3,8 +3,8 @@
 use super::{FoundKey, Stop, Tx};
 use crate::entry::Stored;
 use crate::fetch::load_pages_now;
-use crate::pages::Reach;
-use crate::value::Value;
+use values::pages::Reach;
+use values::value::Value;
 
 /// The most pages that one transaction asks to be fetched.
 const MISSING_PAGES_MAX: usize = 128;
@@ -17,7 +17,7 @@ impl Tx<'_> {
             [one] => one.guard.has_pages(),
             // A script may have locked all partitions, and asks for each of its commands.
             parts => {
-                crate::pages::are_in_use() && (parts.is_empty() || parts.iter().any(|part| part.guard.has_pages()))
+                values::pages::are_in_use() && (parts.is_empty() || parts.iter().any(|part| part.guard.has_pages()))
             }
         }
     }

@@ -7,15 +7,15 @@
 use super::commit::{append_detached_or_stop, append_or_stop};
 use super::{BeginError, Needs};
 use crate::batch;
-use crate::effect::{self, Effect};
-use crate::home::Home;
 use crate::keyspace::Keyspace;
 use crate::partition::{Partition, Stamp};
-use crate::table::Place;
 use base::{PartitionId, SharedBytes, TimeMs};
 use journal::{Appended, Journal, RecordHead, RecordKind};
 use parking_lot::MutexGuard;
 use std::ops::{Deref, DerefMut};
+use values::effect::{self, Effect};
+use values::home::Home;
+use values::table::Place;
 
 /// The capacity of a new effect buffer. It holds a typical put without growing.
 const EFFECTS_BYTES_MIN: usize = 256;

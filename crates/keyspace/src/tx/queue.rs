@@ -5,16 +5,17 @@
 
 use super::shared_bodies::find_shared_body;
 use super::{Stop, Tx};
-use crate::databases::bodies_db;
-use crate::effect;
-use crate::effect::queue::{self as effects, Moved, RemovalReason};
 use crate::entry::Stored;
 use crate::partition::Partition;
-use crate::queue::{Body, Failure, Job, JobNumber, JobOptions, JobState, NewJob, Outcome, Queue, Repeat, Settings};
-use crate::queue::{encode_bodies, find_body};
-use crate::value::{Kind, Value};
 use base::TimeMs;
 use journal::Position;
+use values::databases::bodies_db;
+use values::effect;
+use values::effect::queue as effects;
+use values::effect::queue::{Moved, RemovalReason};
+use values::queue::{Body, Failure, Job, JobNumber, JobOptions, JobState, NewJob, Outcome, Queue, Repeat, Settings};
+use values::queue::{encode_bodies, find_body};
+use values::value::{Kind, Value};
 
 /// A larger body is stored in a separate string from the start, so it can be spilled without being written again.
 const BODY_HERE_BYTES_MAX: usize = 4 << 10;

@@ -5,13 +5,13 @@
 
 use super::shared_bodies::body_name;
 use super::{Stop, Tx};
-use crate::databases::bodies_db;
-use crate::effect;
 use crate::entry::Stored;
-use crate::queue::{JobNumber, SharedBodyId};
-use crate::value::Value;
 use base::DbId;
 use std::collections::{BTreeMap, BTreeSet};
+use values::databases::bodies_db;
+use values::effect;
+use values::queue::{JobNumber, SharedBodyId};
+use values::value::Value;
 
 /// The bodies that a queue stores outside itself.
 #[derive(Default)]

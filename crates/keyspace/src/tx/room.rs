@@ -17,7 +17,7 @@ pub(super) struct Eviction {
 }
 
 impl Tx<'_> {
-    /// Whether the [headroom](crate::headroom) is used up.
+    /// Whether the [headroom](values::headroom) is used up.
     #[inline]
     pub fn is_short_of_memory(&self) -> bool {
         self.keyspace.headroom.is_used_up()

@@ -1,10 +1,10 @@
 //! Sets in a transaction.
 
 use super::{Stop, Tx};
-use crate::effect;
 use crate::entry::Stored;
-use crate::set::Set;
-use crate::value::{Kind, Value};
+use values::effect;
+use values::set::Set;
+use values::value::{Kind, Value};
 
 impl Tx<'_> {
     /// The set at `key`.

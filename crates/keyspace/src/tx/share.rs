@@ -1,10 +1,10 @@
 //! Changes the share of a shard (`crate::share`). Every partition must be locked.
 
 use super::Tx;
-use crate::effect;
 use crate::share::{SHARE_ROW, SPLIT_ROW, Selection, Share};
 use base::DbId;
 use base::number::format_i64;
+use values::effect;
 
 impl Tx<'_> {
     /// Serves only `share` from now on, without storing it.

@@ -13,15 +13,15 @@
 
 use super::parts::Part;
 use super::{Stop, Tx};
-use crate::databases::bodies_db;
-use crate::effect;
 use crate::entry::Stored;
 use crate::partition::Partition;
-use crate::queue::{JobNumber, SharedBodyId};
-use crate::value::Value;
 use base::DbId;
 use base::number::format_i64;
 use std::collections::BTreeMap;
+use values::databases::bodies_db;
+use values::effect;
+use values::queue::{JobNumber, SharedBodyId};
+use values::value::Value;
 
 const BODY_PREFIX: &[u8] = b"shared:body:";
 const COUNT_PREFIX: &[u8] = b"shared:refs:";
@@ -58,7 +58,7 @@ pub(super) fn find_shared_body(last: &Partition, db: u8, id: SharedBodyId) -> Op
 
 impl Tx<'_> {
     /// Stores a body for jobs of the selected database, which refer to it with
-    /// [`JobOptions::shared_body`](crate::queue::JobOptions::shared_body). If no job does, the commit deletes it again.
+    /// [`JobOptions::shared_body`](values::queue::JobOptions::shared_body). If no job does, the commit deletes it again.
     /// Returns `None` if this transaction has used up its IDs.
     pub fn share_body(&mut self, body: &[u8]) -> Option<SharedBodyId> {
         let part = self.lock_last_partition();

@@ -1,10 +1,10 @@
 //! Sorted sets in a transaction.
 
 use super::{Stop, Tx};
-use crate::effect::sorted_set::{put_sorted_set_put, put_sorted_set_remove};
 use crate::entry::Stored;
-use crate::sorted_set::SortedSet;
-use crate::value::{Kind, Value};
+use values::effect::sorted_set::{put_sorted_set_put, put_sorted_set_remove};
+use values::sorted_set::SortedSet;
+use values::value::{Kind, Value};
 
 impl Tx<'_> {
     /// The sorted set at `key`.

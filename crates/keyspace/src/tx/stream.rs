@@ -4,11 +4,12 @@
 //! and found a stream or nothing.
 
 use super::{Stop, Tx};
-use crate::effect::stream::{self as effects, ConsumerName, PendingEntry};
 use crate::entry::Stored;
-use crate::stream::{BlockLimits, Counters, MessageName, ProducerState, Progress, Stream, StreamId};
-use crate::value::{Kind, Value};
 use base::TimeMs;
+use values::effect::stream as effects;
+use values::effect::stream::{ConsumerName, PendingEntry};
+use values::stream::{BlockLimits, Counters, MessageName, ProducerState, Progress, Stream, StreamId};
+use values::value::{Kind, Value};
 
 impl Tx<'_> {
     /// The stream at `key`.

@@ -16,18 +16,17 @@
 
 use super::parts::Part;
 use super::{FoundKey, Stop, Tx};
-use crate::databases::annotations_db;
-use crate::effect;
 use crate::entry::Stored;
-use crate::limits::SHARED_BYTES_MIN;
-use crate::paged_bytes::PagedBytes;
-use crate::pages::{Reach, are_in_use};
-use crate::string::Str;
-use crate::value::{Kind, Value};
 use base::{SharedBytes, TimeMs, Version};
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
+use values::databases::annotations_db;
+use values::effect;
+use values::limits::SHARED_BYTES_MIN;
+use values::pages::{Reach, are_in_use};
+use values::string::{PagedBytes, Str};
+use values::value::{Kind, Value};
 
 /// A string for a reply.
 #[derive(Clone, Copy, Debug)]

@@ -1,8 +1,8 @@
 //! Gives a key the pages of another one; see `partition/transfer.rs`.
 
 use super::Tx;
-use crate::effect::{TransferId, put_transfer_in, put_transfer_out};
 use base::DbId;
+use values::effect::{TransferId, put_transfer_in, put_transfer_out};
 
 impl Tx<'_> {
     /// Gives `target` in `target_db` the value and the expiry of `source`. Returns false, and changes nothing, unless that value is

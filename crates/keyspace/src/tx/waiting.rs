@@ -2,11 +2,11 @@
 //! [`crate::watching`].
 
 use super::Tx;
-use crate::databases::LIBRARY_DB;
-use crate::effect::Effect;
 use crate::waiting::{Ready, Waiter, WakeWhen};
 use crate::watching::Witness;
 use base::{DbId, Reader};
+use values::databases::LIBRARY_DB;
+use values::effect::Effect;
 
 impl Tx<'_> {
     /// The next arrival number. It is higher than that of any command that is blocked on a locked key.

@@ -25,14 +25,14 @@ pub use rule::{Order, Rule, Scope};
 
 use crate::access::AccessClock;
 use crate::entry::EntryRef;
-use crate::hasher::hash_bytes;
 use crate::keyspace::Keyspace;
 use crate::partition::Partition;
-use crate::table::mixed;
 use crate::tx::Tx;
 use base::{DB_COUNT, PartitionId};
 use parking_lot::{Mutex, MutexGuard};
 use rule::Sample;
+use values::hasher::hash_bytes;
+use values::table::mixed;
 
 /// The candidates that a pool keeps. While it has less than half of them, a search samples more.
 const POOL_COUNT_MAX: usize = 64;

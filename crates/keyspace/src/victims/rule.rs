@@ -3,12 +3,12 @@
 //! Invariant: the score of a key does not fall while it is left alone. So a pool can compare samples of different ages.
 
 use crate::access::AccessClock;
-use crate::databases::{BODIES_DB, CATALOG_DB, LIBRARY_DB, TOPOLOGY_KEY};
 use crate::entry::{EntryRef, Stored};
 use crate::partition::Partition;
-use crate::table::{POINT_END, mixed};
-use crate::value::Kind;
 use base::{DB_COUNT, DbId};
+use values::databases::{BODIES_DB, CATALOG_DB, LIBRARY_DB, TOPOLOGY_KEY};
+use values::table::{POINT_END, mixed};
+use values::value::Kind;
 
 /// A sample reads up to so many keys for each candidate that it wants. A bad choice costs less if the value only spills.
 const EVICTION_SEEN_FACTOR: usize = 64;

@@ -2,9 +2,9 @@
 //! are right at any time.
 
 use base::{PartitionId, Reader, TimeMs, Version};
-use keyspace::effect::{self, Effect};
 use keyspace::partition::{ExpiredCounts, Stamp};
 use keyspace::{Home, Partition};
+use values::effect::{self, Effect};
 
 struct Bench {
     partition: Partition,

@@ -15,7 +15,6 @@ use crate::node::Node;
 use crate::open::{self, OpenError};
 use crate::pool::{Next, next_tick_ns};
 use journal::{BoxError, Position, ReadMode, Record};
-use keyspace::error::ReadError;
 use keyspace::fetch;
 use keyspace::read_ahead::ReadAhead;
 use keyspace::replay::{Order, ReplayError, finish_restart, replay_record};
@@ -24,6 +23,7 @@ use replication::{Entry, Event};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
+use values::error::ReadError;
 
 /// Under load, the applier runs this often. Waking it for each entry would cost more than applying a small one.
 const PAUSE: Duration = Duration::from_millis(4);

@@ -9,13 +9,13 @@ use base::{PartitionId, Version};
 use journal::{Position, ReadMode};
 use keyspace::checksums::{KeyChecksum, KeyId, Listed, ValueChecksum};
 use keyspace::entry::Stored;
-use keyspace::error::ReadError;
 use keyspace::fetch;
 use keyspace::fetch::load_pages_now;
 use keyspace::{Spilled, Value};
 use parking_lot::MutexGuard;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use values::error::ReadError;
 
 /// The checksums of a range of keys in one partition.
 #[derive(Debug)]

@@ -444,8 +444,7 @@ fn a_replica_can_page_a_short_string_for_another_one() {
     let mut rig = upgraded();
     rig.connection.line(&format!("SET k {}", "v".repeat(70_000)));
     let live = rig.dump();
-    let writer =
-        keyspace::pages::PageWriter { journal: &rig.node.journal, now: base::TimeMs(1), page_bytes_max: 4_096 };
+    let writer = values::pages::PageWriter { journal: &rig.node.journal, now: base::TimeMs(1), page_bytes_max: 4_096 };
     let step = || rig.node.keyspace.lock(rig.node.keyspace.partition_of(b"k")).page_fully(0, b"k", &writer);
     assert_eq!([step(), step()], [PagingStep::Begun, PagingStep::Done]);
     assert!(is_paged(&rig) && rig.dump() == live);

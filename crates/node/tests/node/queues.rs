@@ -10,9 +10,9 @@
 use crate::rig::{Rig, spill_at};
 use crate::steps::{Step, take};
 use journal::SyncMode;
-use keyspace::databases::bodies_db;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
+use values::databases::bodies_db;
 
 const LEASE_MS: i64 = 1_000;
 const QUEUES: [&str; 2] = ["q", "r"];

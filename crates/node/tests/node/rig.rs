@@ -9,7 +9,6 @@ use engine::run::{Engine, Ran, Retry, Scratch, resolve, run};
 use engine::session::Session;
 use env::{Clock, Disk, Entropy};
 use journal::{Position, ReadMode, SEGMENT_BYTES_MIN, SyncMode};
-use keyspace::error::ReadError;
 use keyspace::pieces::PieceLimits;
 use keyspace::{Partition, Spilled, fetch};
 use node::gate::GateError;
@@ -18,6 +17,7 @@ use parking_lot::Mutex;
 use sim::{SimClock, SimDisk};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use values::error::ReadError;
 use wire::args::{Args, Ranges};
 use wire::request::{Limits, Login, RequestParser};
 

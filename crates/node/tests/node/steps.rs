@@ -157,7 +157,7 @@ fn word(name: &'static str) -> BoxedStrategy<Vec<u8>> {
         "stream" => one_of(&["x", "{h}x"]),
         "queue" => one_of(&["{h}q", "{h}r"]),
         "job" => (1u64..90, one_of(&["{h}q", "{h}r"]))
-            .prop_map(|(version, queue)| keyspace::queue::JobNumber(version << 16).id(&queue))
+            .prop_map(|(version, queue)| values::queue::JobNumber(version << 16).id(&queue))
             .boxed(),
         "any" => one_of(&["h", "{h}i", "s", "{h}s", "z", "{h}z", "l", "{h}l", "x", "{h}x", "{h}f", "{h}d"]),
         // Some are too long for the compact form of a collection.

@@ -14,12 +14,12 @@ use engine::health::{Finding, QueueFilter};
 use keyspace::Value;
 use keyspace::entry::Stored;
 use keyspace::partition::has_expired;
-use keyspace::queue::Queue;
 use service::Server;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use values::queue::Queue;
 
 /// Queues that a node reports for each code: those with the most jobs.
 const REPORTED_MAX: usize = 1000;

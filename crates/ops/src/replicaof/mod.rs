@@ -43,7 +43,6 @@ use config::{Entry, SettingId, Source};
 use datadir::replicaof::{OFFLINE_VARIABLE, RECOVERED_PATH, Row, StreamPosition, Upstream};
 use engine::role::{Role, RoleChange};
 use engine::run::Shortage;
-use keyspace::databases::LIBRARY_DB;
 use keyspace::{CATALOG_PARTITION, Partition, Tx};
 use net::address::joined;
 use node::Node;
@@ -54,6 +53,7 @@ use service::role::SharedRole;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use values::databases::LIBRARY_DB;
 
 /// Upper bound for a record with only the row.
 const ROW_BYTES_MAX: u32 = 2 << 10;

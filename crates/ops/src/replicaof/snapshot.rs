@@ -21,7 +21,7 @@ use base::{DB_COUNT, DbId, PartitionId, TimeMs};
 use commands::keys::dump::image_of;
 use commands::keys::store_parts::{StoreError, is_stored_in_parts, store_part};
 use datadir::replicaof::{StaleCount, StreamPosition};
-use keyspace::{Begin, CATALOG_PARTITION, Keyspace, Kind, Tx, effect};
+use keyspace::{Begin, CATALOG_PARTITION, Keyspace, Kind, Tx};
 use node::manifest::Features;
 use rdb::{Encoded, FileError, FileReader, Item, Key, Object, Part, Value};
 use std::collections::BTreeMap;
@@ -31,6 +31,7 @@ use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Instant;
+use values::effect;
 
 /// Bytes of keys and values that are passed to the second thread at a time.
 const CHUNK_BYTES: usize = 512 << 10;

@@ -14,9 +14,7 @@ use journal::{Journal, Options, Position, Record, RecordHead, RecordKind, Reserv
 use keyspace::batch::{self, Batch};
 use keyspace::checkpoint::{self, BlockWriter, Header};
 use keyspace::entry::Stored;
-use keyspace::error::ReadError;
 use keyspace::fetch::read;
-use keyspace::list::End;
 use keyspace::names::BlobFileChanges;
 use keyspace::pieces::PieceLimits;
 use keyspace::replay::{Order, replay_record};
@@ -31,6 +29,8 @@ use sim::{Cut, Loss, SimClock, SimDisk};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use values::error::ReadError;
+use values::list::End;
 
 /// Milliseconds of an election timeout.
 pub const ELECTION_MS: u64 = 200;

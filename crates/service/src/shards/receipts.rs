@@ -15,7 +15,6 @@ use engine::receipts::{CallId, Fence, Receipt, Receipts};
 use env::Clock;
 use journal::{Journal, Position, Record};
 use keyspace::batch::batches;
-use keyspace::effect::read_receipts;
 #[cfg(debug_assertions)]
 use net::faults::{Bug, NO_CLIENT, Step};
 use node::manifest::Features;
@@ -27,6 +26,7 @@ use sharding::transactions::Status;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use values::effect::read_receipts;
 
 impl Server {
     /// Whether the feature `receipts` is enabled.

@@ -12,10 +12,10 @@ use super::lines::put_text;
 use super::report::{Loss, Report};
 use super::unexpected;
 use crate::remote::{Connection, Failure};
-use keyspace::queue::Settings;
 use std::collections::{BTreeSet, HashSet};
 use std::fmt::{Display, Write as _};
 use std::io::{self, Write};
+use values::queue::Settings;
 use wire::value::Value;
 
 /// The error of DUMP for a queue.

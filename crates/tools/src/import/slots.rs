@@ -36,7 +36,7 @@ pub(super) fn keys_in(
     node: &Node,
     db: DbId,
     slots: &[RangeInclusive<u64>],
-) -> Result<Vec<Vec<u8>>, keyspace::error::ReadError> {
+) -> Result<Vec<Vec<u8>>, values::error::ReadError> {
     let mut keys = Vec::new();
     for id in node.keyspace.ids() {
         let partition = node.keyspace.lock(id);

@@ -113,7 +113,7 @@ fn kind_index(kind: Kind) -> usize {
 
 impl KeyCounts {
     /// Counts the keys of `node` that have not expired. Cost: looks at every key.
-    pub(super) fn of(node: &Node) -> Result<Self, keyspace::error::ReadError> {
+    pub(super) fn of(node: &Node) -> Result<Self, values::error::ReadError> {
         let now = node.moment().now;
         let mut key_counts = KeyCounts::default();
         for id in node.keyspace.ids() {

@@ -11,8 +11,8 @@ use crate::problem::refuse;
 use crate::rabbitmq::describe_envelope;
 use crate::request::Method;
 use api_amqp::management::first_of_reply;
-use keyspace::queue::parse_id;
 use service::executor::CallError;
+use values::queue::parse_id;
 use wire::http::percent_decode;
 
 pub(super) const TOPOLOGY: Route = Route {

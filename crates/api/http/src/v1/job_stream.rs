@@ -25,7 +25,6 @@ use crate::request::Method;
 use base::number::parse_i64;
 use config::redact::UserData;
 use engine::bounds::NOTE_BYTES_MAX;
-use keyspace::queue::JobNumber;
 use service::executor::{CallError, Executor, OrEnded, may};
 use service::socket::{End, MinRate, Socket};
 use std::collections::BTreeSet;
@@ -34,6 +33,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::{AbortHandle, JoinSet};
+use values::queue::JobNumber;
 use wire::value::Value;
 
 /// Jobs that a worker may have at a time. Each event lists them.

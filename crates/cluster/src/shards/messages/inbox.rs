@@ -164,11 +164,11 @@ pub(in crate::shards) fn deliver(server: &Server, items: &[u8]) -> Result<(), Tr
                 let origin = reader.varint()?;
                 effect.clear();
                 let head = &item[..item.len() - reader.rest().len()];
-                keyspace::effect::put_delete(&mut effect, 0, reader.bytes()?);
+                values::effect::put_delete(&mut effect, 0, reader.bytes()?);
                 // A client that tracks a prefix gets the keys of a transaction in one invalidation.
                 while let Some(rest) = reader.rest().strip_prefix(head) {
                     reader = Reader::new(rest);
-                    keyspace::effect::put_delete(&mut effect, 0, reader.bytes()?);
+                    values::effect::put_delete(&mut effect, 0, reader.bytes()?);
                 }
                 invalidate(server, &[&effect], false, origin);
             }

@@ -11,13 +11,13 @@ use base::{Reader, Truncated};
 use engine::receipts::CallId;
 use journal::{Position, Record};
 use keyspace::batch::batches;
-use keyspace::effect::read_receipts;
 use keyspace::events::RecordId;
 use placement::NodeId;
 use service::Server;
 use service::blob_io::upload::run_blocking;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use values::effect::read_receipts;
 
 /// A note omits its items if they have more bytes.
 const NOTE_BYTES_MAX: usize = 1 << 20;

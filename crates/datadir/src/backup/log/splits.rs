@@ -23,8 +23,6 @@ use base::number::{format_i64, parse_i64, parse_u64};
 use base::{BlobFileId, PartitionId, Reader, TimeMs, Version};
 use journal::{Offline, RecordHead, RecordKind, SegmentId, segment_path};
 use keyspace::batch::{self, Batch};
-use keyspace::databases::{CATALOG_DB, LIBRARY_DB};
-use keyspace::effect::{self, Effect};
 use keyspace::share::{SHARE_ROW, SPLIT_ROW};
 use keyspace::{CATALOG_PARTITION, PHYSICAL_DB_COUNT, Share};
 use node::OpenError;
@@ -35,6 +33,8 @@ use replication::{FEATURES_PATH, LogEnd, MEMBERS_PATH, VOTE_PATH};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use values::databases::{CATALOG_DB, LIBRARY_DB};
+use values::effect::{self, Effect};
 
 /// A record drops at most so many blob files.
 const DROPPED_FILES_MAX: usize = 10_000;

@@ -15,7 +15,7 @@ use super::{Moment, NoCopy};
 use base::codec::put_bytes;
 use base::{PartitionId, Reader, Truncated, Version};
 use journal::{RecordHead, RecordKind};
-use keyspace::pages::PageRange;
+use values::pages::PageRange;
 
 /// Identifies a batch on every member. Versions are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

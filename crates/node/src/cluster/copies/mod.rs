@@ -106,7 +106,7 @@ impl<'n> Peers<'n> {
         Err(reason)
     }
 
-    fn request(&self, wanted: &Spilled, version: Version, page: Option<keyspace::pages::PageRange>) -> Request {
+    fn request(&self, wanted: &Spilled, version: Version, page: Option<values::pages::PageRange>) -> Request {
         let Spilled { partition, db, .. } = *wanted;
         Request::Part(Box::new(Part { partition, db, key: wanted.key.clone(), version, moment: self.moment, page }))
     }

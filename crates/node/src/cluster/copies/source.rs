@@ -12,13 +12,13 @@ use base::{PartitionId, Version};
 use env::Clock;
 use journal::{Position, ReadMode, RecordHead, RecordKind, Reserve};
 use keyspace::entry::Stored;
-use keyspace::error::ReadError;
-use keyspace::pages::PageRange;
 use keyspace::partition::PagingStep;
 use keyspace::reserve::Claim;
 use keyspace::{PHYSICAL_DB_COUNT, Partition, Spilled, fetch};
 use parking_lot::{Mutex, MutexGuard};
 use std::time::Duration;
+use values::error::ReadError;
+use values::pages::PageRange;
 
 /// Longest wait for a partition.
 const LOCK_TIME_MAX: Duration = Duration::from_millis(500);
@@ -87,7 +87,7 @@ impl Node {
             return Err(NoCopy::Unable);
         }
         // A transfer has positions in this node's journal.
-        if part.db == keyspace::databases::TRANSFERS_DB {
+        if part.db == values::databases::TRANSFERS_DB {
             return Err(NoCopy::Damaged);
         }
         let live = self.copy_live(cluster, part);

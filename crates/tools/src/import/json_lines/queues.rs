@@ -4,8 +4,8 @@
 
 use super::{Problem, count, items, optional, text, time};
 use base::TimeMs;
-use keyspace::queue::{Settings, next_run};
 use serde_json::Value;
+use values::queue::{Settings, next_run};
 
 /// The longest duration that commands accept.
 const SECONDS_MAX: f64 = 1e12;

@@ -4,8 +4,8 @@
 //! with the same key, or the properties of a message as they were.
 
 use crate::import::json_lines::queues::{JsonJob, JsonQueue, QueueItem};
-use keyspace::queue::{Failure, JobNumber, JobOptions, JobState, NewJob, Queue, Settings};
 use keyspace::{Stop, Tx};
+use values::queue::{Failure, JobNumber, JobOptions, JobState, NewJob, Queue, Settings};
 
 /// Stores a line, and the expiry time of its queue. The caller has added a cron job already.
 ///
