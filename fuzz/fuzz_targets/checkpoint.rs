@@ -10,7 +10,7 @@ use base::{DB_COUNT, PartitionId};
 use journal::Position;
 use keyspace::Partition;
 use keyspace::checkpoint::{self, BlockWriter, Header};
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use keyspace::pieces::PieceLimits;
 use libfuzzer_sys::fuzz_target;
 

@@ -80,7 +80,7 @@ pub struct StreamPosition {
 impl Row {
     /// Reads the row from the partition of the catalog. The error is a sentence for the operator.
     pub fn read(partition: &Partition, journal: &Journal) -> Result<Row, String> {
-        match keyspace::catalog::row(partition, journal, NAME) {
+        match keyspace::tx::catalog::row(partition, journal, NAME) {
             Ok(None) => Ok(Row::default()),
             Ok(Some(bytes)) => Row::decode(&bytes).map_err(|_| "the stored state of REPLICAOF is malformed".to_owned()),
             Err(error) => Err(format!("cannot read the stored state of REPLICAOF: {error}")),

@@ -23,7 +23,7 @@ use crate::run::Resolved;
 use crate::spec::{Flags, Group, Scope};
 use base::DbId;
 use keyspace::Savepoint;
-use keyspace::reserve::{Claim, RECORD_FRAME_BYTES};
+use keyspace::tx::reserve::{Claim, RECORD_FRAME_BYTES};
 
 /// The commands about the server or the connection that change nothing but data.
 const REVERSIBLE: &[&str] = &[

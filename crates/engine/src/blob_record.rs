@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! record   bytes:varint modified_ms:varint etag:bytes parts:varint media_type:bytes fields:varint (name value)* body [version]
-//! body     0 number:varint                       in the journal: see `keyspace::names`
+//! body     0 number:varint                       in the journal: see `keyspace::record::names`
 //!          1 count:varint (id:16 bytes:varint)*  in these files, one after the other
 //!          2 number:varint                       in many files: their list is in the journal, as a small body is
 //! ```
@@ -22,7 +22,7 @@ use crate::blob_version::Version;
 use base::codec::{put_bytes, put_varint};
 use base::number::format_i64;
 use base::{BlobFileId, Reader, TimeMs, Truncated};
-use keyspace::names::RECORD_BYTES_MAX;
+use keyspace::record::names::RECORD_BYTES_MAX;
 use wire::reply::Reply;
 
 /// Most files that are listed in the record itself.

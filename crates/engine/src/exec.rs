@@ -27,7 +27,7 @@ use crate::session::Session;
 use crate::spec::{Flags, Scope};
 use crate::transaction::{Transaction, selected_by};
 use base::{DbId, PartitionId};
-use keyspace::hashed::KeyCursor;
+use keyspace::index::hashed::KeyCursor;
 use keyspace::{BeginError, Keyspace, Tx};
 use smallvec::SmallVec;
 use wire::args::Args;

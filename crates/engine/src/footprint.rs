@@ -16,7 +16,7 @@ use base::number::parse_u64;
 use base::slot::{SLOT_COUNT, slot_of};
 use base::{DB_COUNT, DbId};
 use keyspace::Share;
-use keyspace::key_set::KeySet;
+use keyspace::shard::key_set::KeySet;
 use std::collections::BTreeSet;
 use wire::args::Args;
 

@@ -16,7 +16,7 @@ use crate::session::Session;
 use base::Waits;
 use base::{BlobFileId, DbId, TimeMs};
 use keyspace::UndoMemory;
-use keyspace::stats::KeyspaceStats;
+use keyspace::shard::stats::KeyspaceStats;
 use std::sync::Arc;
 use wire::reply::Protocol;
 

@@ -10,7 +10,7 @@ use crate::refuse;
 use crate::reserve::LARGE_BYTES;
 use crate::spec::{Flags, Spec};
 use keyspace::STRING_BYTES_MAX;
-use keyspace::reserve::Claim;
+use keyspace::tx::reserve::Claim;
 use values::pages::has_met_unreadable;
 use wire::args::Args;
 

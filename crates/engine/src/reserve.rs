@@ -1,4 +1,4 @@
-//! Checks one command against the space that is left on the disk ([`keyspace::reserve`]), before it changes anything.
+//! Checks one command against the space that is left on the disk ([`keyspace::tx::reserve`]), before it changes anything.
 //!
 //! Deliberately not here: transactions and scripts, which are judged by their record (`abort.rs`).
 
@@ -7,7 +7,7 @@ use crate::spec::{Flags, Spec};
 use crate::staging::large_body;
 use journal::Journal;
 use keyspace::Shortage;
-use keyspace::reserve::{Claim, RECORD_FRAME_BYTES};
+use keyspace::tx::reserve::{Claim, RECORD_FRAME_BYTES};
 use wire::args::Args;
 
 /// The journal is asked for room for a record of this size, even if the disk is not known to be full.

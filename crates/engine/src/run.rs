@@ -28,9 +28,9 @@ use crate::transaction::Transaction;
 use base::ids::PARTITION_COUNT_MAX;
 use base::{DbId, PartitionId};
 use journal::{Journal, Position};
-use keyspace::hashed::{HashedKeys, KeyCursor};
-use keyspace::key_set::KeySet;
-use keyspace::waiting::Ready;
+use keyspace::index::hashed::{HashedKeys, KeyCursor};
+use keyspace::partition::waiting::Ready;
+use keyspace::shard::key_set::KeySet;
 use keyspace::{BeginError, Garbage, Keyspace, Lookups, Spilled};
 use smallvec::SmallVec;
 use std::fmt::Display;
@@ -39,7 +39,7 @@ use wire::args::Args;
 use wire::reply::{Apart, Reply};
 use wire::reply_memory::ReplyMemory;
 
-pub use keyspace::moment::{Moment, Shortage};
+pub use keyspace::tx::moment::{Moment, Shortage};
 
 /// Bytes of an argument that an error message repeats.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -160,7 +160,7 @@ pub enum Retry {
     /// Its large bodies must be written to files first.
     Stage,
     /// A transaction over several shards has locked some of these keys. The command needs this kind of pass.
-    AwaitLocks(KeySet, keyspace::locks::Mode),
+    AwaitLocks(KeySet, keyspace::shard::locks::Mode),
     /// Its script has used a key outside its slots, so it must run as a transaction over several slots.
     Strayed,
     /// Another node of the cluster leads, or none does now.

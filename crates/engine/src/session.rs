@@ -148,7 +148,7 @@ pub struct Session {
     pub lent_subscriptions: Option<Box<crate::messages::lent::LentSubscriptions>>,
     /// It has published or changed subscriptions, and its replies must wait until other nodes know that.
     pub has_unsent_messages: bool,
-    /// The [number](keyspace::events::Message::number) of the message that the current command publishes.
+    /// The [number](keyspace::shard::events::Message::number) of the message that the current command publishes.
     pub message_number: u64,
     /// The shard channels to which it subscribes again once it has been forwarded.
     pub suspended_channels: Vec<Arc<[u8]>>,

@@ -4,7 +4,7 @@
 
 use base::DbId;
 use keyspace::Share;
-use keyspace::stats::KeyspaceStats;
+use keyspace::shard::stats::KeyspaceStats;
 use std::collections::BTreeSet;
 
 /// One replica of a shard.

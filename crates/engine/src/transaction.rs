@@ -19,7 +19,7 @@ use crate::run::Resolved;
 use crate::spec::{Flags, Group};
 use base::number::parse_i64;
 use base::{DB_COUNT, DbId};
-use keyspace::watching::Witness;
+use keyspace::partition::watching::Witness;
 use keyspace::{KeyState, Tx};
 use std::collections::HashMap;
 use wire::args::{Args, ArgsQueue};

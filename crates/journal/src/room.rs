@@ -3,7 +3,7 @@
 //! A follower appends the records of its leader. So if no write commits without a full follower, the leader's journal counts
 //! its own appends against that follower's [`Room`].
 //!
-//! Deliberately not here: which writes may use the room (`keyspace::reserve`), and which follower counts (`replication`).
+//! Deliberately not here: which writes may use the room (`keyspace::tx::reserve`), and which follower counts (`replication`).
 
 use std::sync::atomic::Ordering;
 

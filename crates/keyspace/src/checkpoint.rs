@@ -27,11 +27,11 @@
 //!
 //! Deliberately not here: files. Blocks are written to byte buffers and read from them.
 
-use crate::entry::{EntryRef, Meta, Payload, Stored};
+use crate::index::entry::{EntryRef, Meta, Payload, Stored};
+use crate::index::size::KeptSize;
 use crate::key_file::FileList;
 use crate::partition::Partition;
 use crate::pieces::{Assembly, Piece, PieceLimits, stays_resident};
-use crate::size::KeptSize;
 use base::checksum::crc32c;
 use base::codec::{put_bytes, put_varint};
 use base::number::format_i64;

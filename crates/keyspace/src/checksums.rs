@@ -12,7 +12,7 @@
 //!
 //! Deliberately not here: locks, and reading spilled values.
 
-use crate::entry::{EntryRef, Stored};
+use crate::index::entry::{EntryRef, Stored};
 use crate::partition::Partition;
 use base::number::format_i64;
 use base::{TimeMs, Version};
@@ -376,7 +376,7 @@ impl ValueChecksum {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::{Meta, Payload};
+    use crate::index::entry::{Meta, Payload};
     use base::{PartitionId, SharedBytes};
     use values::home::Home;
     use values::list::List;
@@ -407,7 +407,7 @@ mod tests {
             expires: None,
             revision: 1,
             access: 0,
-            size: crate::size::KeptSize::NONE,
+            size: crate::index::size::KeptSize::NONE,
         };
         keys.for_each(|key| _ = partition.restore(key[key.len() - 1] % 3, &key, Payload::Inline(b"value"), &meta));
         partition

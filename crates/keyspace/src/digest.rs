@@ -10,9 +10,9 @@
 //!
 //! Invariant: keys are sorted within a database, and so are the elements of types that have no order.
 
-use crate::entry::{EntryRef, Stored};
-use crate::fetch::{Fetch, Spilled};
+use crate::index::entry::{EntryRef, Stored};
 use crate::partition::Partition;
+use crate::record::fetch::{Fetch, Spilled};
 use base::TimeMs;
 use base::number::format_i64;
 use std::fmt::Write;

@@ -12,12 +12,16 @@
 
 #![expect(unsafe_code, reason = "slots are owning pointers packed with an access clock")]
 
+pub mod access;
 mod copies;
+pub mod entry;
+pub mod hashed;
+pub mod size;
 
 pub(crate) use copies::Copies;
 
-use crate::entry::{Entry, EntryMut, EntryRef, Meta, Payload, Slot, Stored};
-use crate::size::KeptSize;
+use crate::index::entry::{Entry, EntryMut, EntryRef, Meta, Payload, Slot, Stored};
+use crate::index::size::KeptSize;
 use base::name::is_same_name;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -159,7 +163,7 @@ impl Index {
         self.spilled_bytes
     }
 
-    /// The [sizes](crate::size) of its entries.
+    /// The [sizes](crate::index::size) of its entries.
     pub fn counted_bytes(&self) -> usize {
         (self.value_bytes + self.spilled_bytes).saturating_add_signed(self.surplus_bytes)
     }

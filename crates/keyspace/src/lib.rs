@@ -17,48 +17,28 @@
 //! | how replicas are compared | `checksums` |
 //! | how a key is found | `index`, `table`, `entry` |
 
-pub mod access;
-pub mod annotations;
-pub mod batch;
-pub mod catalog;
 pub mod checkpoint;
 pub mod checksums;
 pub mod digest;
-pub mod entry;
-pub mod events;
-pub mod excerpt;
-pub mod fetch;
-pub mod hashed;
+pub mod eviction;
 pub mod index;
 pub mod key_file;
-pub mod key_set;
-pub mod keyspace;
-pub mod library;
-pub mod locks;
-pub mod moment;
-pub mod names;
 pub mod partition;
 pub mod pieces;
 pub mod prefetch;
 pub mod read_ahead;
+pub mod record;
 pub mod replay;
-pub mod reserve;
-pub mod share;
-pub mod size;
-pub mod stats;
+pub mod shard;
 pub mod tx;
-pub mod usage;
-pub mod victims;
-pub mod waiting;
-pub mod watching;
 
-pub use access::AccessClock;
-pub use events::Event;
-pub use fetch::Spilled;
-pub use keyspace::Keyspace;
-pub use moment::{Moment, Shortage};
+pub use index::access::AccessClock;
 pub use partition::{Expiring, Garbage, Partition};
-pub use share::Share;
+pub use record::fetch::Spilled;
+pub use shard::Keyspace;
+pub use shard::events::Event;
+pub use shard::share::Share;
+pub use tx::moment::{Moment, Shortage};
 pub use tx::{
     Begin, BeginError, Bodies, Committed, FoundKey, KeyState, Lookups, Needs, ReplyString, Savepoint, SeparateBodies,
     Tx, UndoMemory,

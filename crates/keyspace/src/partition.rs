@@ -17,7 +17,7 @@
 //! | `changes`, `pass` | what the key files lack, and how that is written |
 //! | `cold`, `window` | keys that are only in the key files: lookups, and scans |
 //! | `saved_access` | the access clocks that a clean restart keeps |
-//! | `paging`, `pages` | how collections get pages, and how these leave memory |
+//! | `conversion`, `resident_pages` | how collections get pages, and how these leave memory |
 //! | `release` | how the holder of the lock frees memory |
 //! | `transfer` | how a key gets the pages of another one |
 //! | `repair` | how damaged values and pages are replaced |
@@ -35,18 +35,18 @@ mod bloom_filter;
 mod changes;
 mod cold;
 mod collection;
+mod conversion;
 mod deadlines;
 mod hash;
 mod homes;
 mod inverse;
 mod list;
 mod names;
-mod pages;
-mod paging;
 mod pass;
 mod queue;
 mod release;
 mod repair;
+mod resident_pages;
 mod saved_access;
 mod set;
 mod sorted_set;
@@ -54,34 +54,36 @@ mod stream;
 mod string;
 mod transfer;
 mod undo;
+pub mod waiting;
+pub mod watching;
 mod window;
 
 pub(crate) use changes::Mark;
 pub use cold::Lookup;
+pub use conversion::bytes_to_page;
 pub use deadlines::{ExpiredCounts, Expiring, has_expired};
 pub(crate) use homes::home_bytes;
-pub use pages::{PageCursor, PageStep};
-pub use paging::bytes_to_page;
 pub use pass::{FILED_BYTES_MIN, Pass};
 pub use repair::PagingStep;
+pub use resident_pages::{PageCursor, PageStep};
 pub use saved_access::SavedAccess;
 pub(crate) use undo::UndoMark;
 pub use window::Window;
 
-use crate::entry::{Meta, Payload, Stored};
 use crate::index::Index;
+use crate::index::entry::{Meta, Payload, Stored};
+use crate::index::size::{self, DEADLINE_BYTES, KeptSize};
 use crate::key_file::Totals;
-use crate::names::BlobFileChanges;
+use crate::partition::waiting::Waiting;
 use crate::pieces::InPieces;
-use crate::size::{self, DEADLINE_BYTES, KeptSize};
-use crate::stats::Sizes;
-use crate::waiting::Waiting;
+use crate::record::names::BlobFileChanges;
+use crate::shard::stats::Sizes;
 use base::{DB_COUNT, PartitionId, SharedBytes, TimeMs, Truncated, Version};
 use changes::Filed;
+use conversion::Conversion;
 use deadlines::{Deadline, fields_deadline, next_field_expiry};
 use journal::Position;
 use names::Bodies;
-use paging::Conversion;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use string::payload_of;
@@ -400,7 +402,7 @@ impl Partition {
         self.sizes().used_bytes
     }
 
-    /// The [sizes](crate::size) of the keys of `db`, in memory or not.
+    /// The [sizes](crate::index::size) of the keys of `db`, in memory or not.
     pub(crate) fn counted_bytes(&self, db: u8) -> u64 {
         let index = self.index(db);
         if (bodies_db(0)..=bodies_db(DB_COUNT as u8 - 1)).contains(&db) {

@@ -44,7 +44,7 @@
 //! Invariants: `Db::in_pieces` belongs to a key that was not deleted or replaced since; `written` is at most the length
 //! of the list; at most one value of a database is written in pieces at any time.
 
-use crate::entry::{EntryRef, Meta, Stored};
+use crate::index::entry::{EntryRef, Meta, Stored};
 use crate::partition::{Partition, Stamp};
 use base::{PartitionId, Reader, TimeMs, Truncated, Version};
 use std::ops::ControlFlow;

@@ -13,11 +13,11 @@
 
 #![expect(unsafe_code, reason = "entries behind candidates are read")]
 
-use crate::entry::{Slot, Stored};
-use crate::hashed::{KEYS_MAX, KeyHash};
 use crate::index::Index;
-use crate::keyspace::Keyspace;
+use crate::index::entry::{Slot, Stored};
+use crate::index::hashed::{KEYS_MAX, KeyHash};
 use crate::partition::Partition;
+use crate::shard::Keyspace;
 use base::prefetch::{prefetch, prefetch_for_write};
 use base::{DbId, PartitionId};
 use smallvec::SmallVec;

@@ -2,11 +2,11 @@
 //!
 //! Invariant: this is only a hint to the page cache. It changes nothing, and waits for neither a lock nor the disk.
 
-use crate::batch;
-use crate::entry::Stored;
-use crate::fetch::record_of;
-use crate::keyspace::Keyspace;
+use crate::index::entry::Stored;
 use crate::partition::{Lookup, Partition};
+use crate::record::batch;
+use crate::record::fetch::record_of;
+use crate::shard::Keyspace;
 use base::{DbId, Reader};
 use journal::{Journal, Position, Record};
 use values::effect::sorted_set::SortedSetChange;

@@ -15,7 +15,7 @@
 //! - *Idempotence*, with [`Order::Replicated`]: a partition ignores batches up to its own version. So recovery may
 //!   start at any record before the end of the checkpoints, and a follower may receive a record twice.
 //! - *Versions may skip ahead*, with [`Order::Replicated`]. A batch without effects only raises the version: a new
-//!   leader raises all partitions by replaying one `MultiBatch` of such batches ([`crate::batch::encode_several`]).
+//!   leader raises all partitions by replaying one `MultiBatch` of such batches ([`crate::record::batch::encode_several`]).
 //!   With [`Order::Complete`], such a batch may skip ahead only as a restart does.
 //! - *Replies wait for the journal.* The record's end becomes `Partition::revealed`, so the reply to a later read waits
 //!   at the gate for this record.
@@ -31,12 +31,12 @@
 mod effects;
 
 use self::effects::BatchReplay;
-use crate::access::{AccessClock, FREQUENCY_INITIAL};
-use crate::batch::{self, Batch, Image};
-use crate::fetch::Fetch;
-use crate::keyspace::Keyspace;
-use crate::names::BlobFileChanges;
+use crate::index::access::{AccessClock, FREQUENCY_INITIAL};
 use crate::partition::{Garbage, Partition, Stamp};
+use crate::record::batch::{self, Batch, Image};
+use crate::record::fetch::Fetch;
+use crate::record::names::BlobFileChanges;
+use crate::shard::Keyspace;
 use base::{PartitionId, Reader, Truncated, Version};
 use journal::{Journal, Position, ReadMode, Record, RecordHead, RecordKind, Reserve};
 use parking_lot::MutexGuard;
@@ -391,8 +391,8 @@ fn replay_images(keyspace: &Keyspace, at: Position, record: &Record<'_>) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::batch::encode_several;
-    use crate::fetch::Spilled;
+    use crate::record::batch::encode_several;
+    use crate::record::fetch::Spilled;
     use base::{SharedBytes, TimeMs};
     use journal::{RecordHead, SegmentId};
     use values::effect::{put_patch, put_set_add, put_string};

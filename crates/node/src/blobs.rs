@@ -13,7 +13,7 @@
 //! On a member of a cluster, a batch is settled only once it is also committed. `blobs::members` describes how a member
 //! fetches files from the others.
 //!
-//! Deliberately not here: names (`keyspace::names`), and how bytes arrive.
+//! Deliberately not here: names (`keyspace::record::names`), and how bytes arrive.
 
 use crate::node::Node;
 use crate::scrub::Scrub;
@@ -23,7 +23,7 @@ use base::BlobFileId;
 use blobs::{Changes, Store, Unnamed};
 use env::Clock;
 use journal::{Position, SyncMode};
-use keyspace::names::BlobFileChanges;
+use keyspace::record::names::BlobFileChanges;
 use keyspace::{BODIES_DB, Keyspace};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,7 @@
 use crate::memory::INTERVAL_MIN;
 use crate::node::Node;
 use env::Clock;
-use keyspace::key_file::Eviction;
+use keyspace::eviction::Eviction;
 use std::cell::Cell;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};

@@ -10,8 +10,9 @@ use crate::node::Node;
 use base::slot::slot_of;
 use base::{DbId, PartitionId};
 use journal::ReadMode;
-use keyspace::entry::Stored;
-use keyspace::{Begin, Moment, Needs, Partition, Spilled, Stop, Tx, Value, fetch};
+use keyspace::index::entry::Stored;
+use keyspace::record::fetch;
+use keyspace::{Begin, Moment, Needs, Partition, Spilled, Stop, Tx, Value};
 use std::ops::ControlFlow;
 use values::queue::JobNumber;
 

@@ -18,9 +18,9 @@ use base::PartitionId;
 use env::{DirLock, Disk, LockError};
 use journal::repair::{self, Discard};
 use journal::{Error, Offline, Position, SegmentId};
-use keyspace::entry::Stored;
-use keyspace::fetch;
+use keyspace::index::entry::Stored;
 use keyspace::key_file::OnDamage;
+use keyspace::record::fetch;
 use keyspace::{Keyspace, Partition, Spilled};
 use replication::{MEMBERS_PATH, Members};
 use std::collections::BTreeSet;
@@ -372,7 +372,7 @@ fn with_sources_of_transfers(disk: &Arc<dyn Disk>, mut ids: BTreeSet<PartitionId
     let mut transfers = BTreeSet::new();
     // The report names the damage that ends this scan early.
     _ = Offline::new(Arc::clone(disk)).records(None, |record| {
-        for batch in keyspace::batch::batches(&record.head, record.body).unwrap_or_default() {
+        for batch in keyspace::record::batch::batches(&record.head, record.body).unwrap_or_default() {
             let mut reader = base::Reader::new(batch.effects);
             while let Ok((_, effect)) = Effect::decode(&mut reader) {
                 if let Effect::TransferIn { id, .. } = effect {

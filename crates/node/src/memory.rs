@@ -3,7 +3,7 @@
 //! There are two limits. Under every policy, values leave memory above [`MemoryLimit::spill_bytes`], and if there are many keys, these do, too (`cold_keys.rs`). Nothing
 //! is lost, and reading a cold key costs a `pread`. The policies with Redis's names also evict keys or refuse writes above
 //! [`MemoryLimit::bytes_max`], towards which spilled values count. Victims are sampled
-//! across all partitions ([`keyspace::victims`]). When sampling finds nothing more to
+//! across all partitions ([`keyspace::eviction`]). When sampling finds nothing more to
 //! spill, a sweep scans the tables for the remaining values, a bounded part in each turn. After a round that freed
 //! nothing, it sleeps until memory has grown (`sweep.rs`).
 //!
@@ -23,10 +23,10 @@ use crate::node::Node;
 use crate::sweep::Sweep;
 use base::{DbId, PartitionId, TimeMs};
 use env::Clock;
-use keyspace::access::Frequency;
-use keyspace::entry::{EntryRef, Stored};
+use keyspace::eviction::{Order, Rule, Scope, Search, SearchEnd, Victim};
+use keyspace::index::access::Frequency;
+use keyspace::index::entry::{EntryRef, Stored};
 use keyspace::partition::PageCursor;
-use keyspace::victims::{Order, Rule, Scope, Search, SearchEnd, Victim};
 use keyspace::{Begin, CATALOG_PARTITION, Kind, Needs, Partition, Share, Tx, Value};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use smallvec::SmallVec;

@@ -106,9 +106,12 @@ impl MemoryLimit {
     }
 
     /// The parameters of the use counter, under an LFU policy.
-    pub(crate) fn frequency(&self) -> Option<keyspace::access::Frequency> {
+    pub(crate) fn frequency(&self) -> Option<keyspace::index::access::Frequency> {
         matches!(self.policy, MemoryPolicy::AllKeysLfu | MemoryPolicy::VolatileLfu).then_some(
-            keyspace::access::Frequency { log_factor: self.lfu_log_factor, decay_minutes: self.lfu_decay_minutes },
+            keyspace::index::access::Frequency {
+                log_factor: self.lfu_log_factor,
+                decay_minutes: self.lfu_decay_minutes,
+            },
         )
     }
 }

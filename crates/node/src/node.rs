@@ -34,9 +34,9 @@ use crate::timer::Timer;
 use base::{Reader, TimeMs};
 use env::{Clock, DirLock, Disk, Entropy};
 use journal::{Codec, Compression, Journal, SegmentId, SyncMode};
-use keyspace::moment::{Moment, Shortage};
+use keyspace::partition::waiting::Ready;
 use keyspace::pieces::PieceLimits;
-use keyspace::waiting::Ready;
+use keyspace::tx::moment::{Moment, Shortage};
 use keyspace::{AccessClock, Garbage, Keyspace};
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeSet;
@@ -73,7 +73,7 @@ pub struct ShardOptions<'n> {
     /// The node of shard 0 in this process. The replica shares its clock, its features, its threads and its disk reserve.
     pub main: &'n Node,
     /// If the directory is a copy of the parent shard's, the part of it to load.
-    pub selection: Option<&'n keyspace::share::Selection>,
+    pub selection: Option<&'n keyspace::shard::share::Selection>,
 }
 
 /// Counters of a node.

@@ -31,7 +31,7 @@ use keyspace::checkpoint::{self, Header, Loaded};
 use keyspace::key_file::{self, Cause, HeldFile, KeyStore, OnDamage};
 use keyspace::pieces::PieceLimits;
 use keyspace::replay::finish_restart;
-use keyspace::share::Selection;
+use keyspace::shard::share::Selection;
 use keyspace::{Keyspace, PHYSICAL_DB_COUNT, Partition};
 use replication::{Damaged, Entries, InconsistentLog, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote};
 use std::fmt;

@@ -10,7 +10,7 @@
 use crate::node::Node;
 use base::{PartitionId, TimeMs};
 use env::Clock;
-use keyspace::entry::Entry;
+use keyspace::index::entry::Entry;
 use keyspace::partition::{PageCursor, bytes_to_page};
 use keyspace::{Keyspace, Kind, Partition};
 use parking_lot::Mutex;

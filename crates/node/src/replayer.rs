@@ -11,11 +11,12 @@ use crate::memory_limit::MemoryLimit;
 use crate::open::Progress;
 use base::{PartitionId, Reader, TimeMs, Version};
 use journal::{BoxError, Journal, Offline, Position, ReadMode, Record, Replay};
-use keyspace::fetch::{self, Fetch};
-use keyspace::key_file::Eviction;
+use keyspace::eviction::Eviction;
 use keyspace::pieces::PieceLimits;
+use keyspace::record::batch;
+use keyspace::record::fetch::{self, Fetch};
 use keyspace::replay::{Order, replay_record};
-use keyspace::{AccessClock, Keyspace, Partition, Spilled, batch};
+use keyspace::{AccessClock, Keyspace, Partition, Spilled};
 use replication::Entries;
 use values::effect::Effect;
 

@@ -5,7 +5,7 @@
 use base::BlobFileId;
 use blobs::Unnamed;
 use journal::Position;
-use keyspace::names::BlobFileChanges;
+use keyspace::record::names::BlobFileChanges;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 

@@ -19,7 +19,7 @@ use crate::version_clock::restart_gap;
 use base::Version;
 use env::Clock;
 use journal::{Position, RecordHead, RecordKind, Reserve};
-use keyspace::batch::{self, Batch};
+use keyspace::record::batch::{self, Batch};
 
 /// The file that a single node leaves at a clean stop.
 pub const STOPPED_PATH: &str = "STOPPED";

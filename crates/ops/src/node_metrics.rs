@@ -21,7 +21,7 @@ use engine::shards::ShardView;
 use env::process;
 use journal::{SYNC_OCTAVES, SyncTimes};
 use keyspace::Partition;
-use keyspace::stats::DbStats;
+use keyspace::shard::stats::DbStats;
 use node::Node;
 use service::Server;
 use service::readiness::Health;

@@ -21,7 +21,7 @@ use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
 use clients::failures::Failure;
 use engine::quotas::{Quota, QuotaKind};
-use keyspace::victims::ShardBytes;
+use keyspace::eviction::ShardBytes;
 use keyspace::{Begin, Needs, Share, Tx};
 use parking_lot::Mutex;
 use service::Server;

@@ -148,7 +148,7 @@ pub struct Call {
     pub probes: bool,
     /// How long its blocking command has waited in earlier calls. Not zero only with the feature `receipts`.
     pub waited_ms: u64,
-    /// If not zero, PUBLISH gives its message this [number](keyspace::events::Message::number), plus the index of its reply.
+    /// If not zero, PUBLISH gives its message this [number](keyspace::shard::events::Message::number), plus the index of its reply.
     pub first_message: u64,
     /// It neither blocks nor has a script, so it may run in a batch with other calls.
     pub is_quick: bool,

@@ -22,7 +22,7 @@ use crate::call::Call;
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{DbId, Reader, TimeMs, Truncated};
 use keyspace::Event;
-use keyspace::events::{KeyEvent, Message, Notice};
+use keyspace::shard::events::{KeyEvent, Message, Notice};
 use keyspace::tx::read_keyed_effect;
 use parking_lot::Mutex;
 use sharding::transactions::{Request, Status};

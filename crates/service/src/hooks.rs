@@ -24,7 +24,7 @@ use engine::messages::channels::Receiver;
 use engine::role::{LinkView, RoleChange};
 use engine::shards::ShardsView;
 use keyspace::Tx;
-use keyspace::stats::{DbStats, KeyspaceStats};
+use keyspace::shard::stats::{DbStats, KeyspaceStats};
 use net::future::BoxFuture;
 use node::manifest::Features;
 use placement::NodeId;

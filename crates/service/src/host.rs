@@ -26,7 +26,7 @@ use engine::messages::tracking::Tracking;
 use engine::role::{LinkView, Role, RoleChange};
 use env::process;
 use env::{Entropy, RealEntropy};
-use keyspace::stats::KeyspaceStats;
+use keyspace::shard::stats::KeyspaceStats;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

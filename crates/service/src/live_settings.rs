@@ -7,7 +7,7 @@ use clients::ClientRegistry;
 use clients::feed::Bounds;
 use config::{ClientClass, MaxmemoryPolicy, OutputLimit, Port, SettingId, Settings};
 use env::cgroup;
-use keyspace::events::{CommitReport, Interests, Listener, Notice, RecordId};
+use keyspace::shard::events::{CommitReport, Interests, Listener, Notice, RecordId};
 use net::tls;
 use node::{MemoryLimit, MemoryPolicy, Node};
 use parking_lot::Mutex;

@@ -18,7 +18,7 @@ use engine::acl::catalog::{Changes, Rows};
 use engine::footprint::{Footprint, Kinds};
 use engine::shards::Goal;
 use keyspace::Share;
-use keyspace::share::{SHARE_ROW, SPLIT_ROW, Trials};
+use keyspace::shard::share::{SHARE_ROW, SPLIT_ROW, Trials};
 use placement::Cells;
 use std::collections::BTreeMap;
 

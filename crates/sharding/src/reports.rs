@@ -12,7 +12,7 @@ use crate::{era_of, node_of};
 use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
 use engine::shards::TrialCount;
-use keyspace::stats::DbStats;
+use keyspace::shard::stats::DbStats;
 use placement::NodeId;
 use replication::{MemberId, Members, Role};
 use std::collections::BTreeMap;

@@ -17,7 +17,7 @@
 use super::flows::QueueFlows;
 use base::{DB_COUNT, DbId, PartitionId, TimeMs};
 use engine::host::JobEvent;
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use keyspace::{Keyspace, Value};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;

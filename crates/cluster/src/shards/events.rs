@@ -16,7 +16,7 @@ use base::{DbId, Truncated};
 use engine::messages::channels::{ChannelKind, each_message};
 use futures_util::future::join_all;
 use journal::Position;
-use keyspace::events::{CommitReport, Interests, Listener, Notice, RecordId};
+use keyspace::shard::events::{CommitReport, Interests, Listener, Notice, RecordId};
 use net::rpc::Kind;
 use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;

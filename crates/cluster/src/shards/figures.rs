@@ -5,7 +5,7 @@
 
 use super::ShardManager;
 use base::{DB_COUNT, DbId};
-use keyspace::stats::{DbStats, KeyspaceStats};
+use keyspace::shard::stats::{DbStats, KeyspaceStats};
 use node::Node;
 use sharding::load::Halves;
 use sharding::reports::Sizes;

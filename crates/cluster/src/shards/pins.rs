@@ -16,7 +16,7 @@ use base::{Reader, Truncated};
 use datadir::layout::dir_of;
 use env::{Disk, ReadMode, RealDisk};
 use journal::Position;
-use keyspace::locks::Ticket;
+use keyspace::shard::locks::Ticket;
 use node::Node;
 use node::cluster::LeaderEpoch;
 use node::cluster::files::CopiedFile;

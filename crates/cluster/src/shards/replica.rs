@@ -16,7 +16,7 @@ use datadir::layout::{RETIRED_PATH, replica_dirs};
 use datadir::open::options;
 use datadir::retirement::{self, MemberFiles};
 use env::{RealClock, RealEntropy};
-use keyspace::share::Selection;
+use keyspace::shard::share::Selection;
 use net::handshake::Purpose;
 use net::multiplex::Multiplexer;
 use net::peers::{Dial, Peers};

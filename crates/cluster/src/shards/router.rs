@@ -8,7 +8,7 @@ use config::Port;
 use engine::host::Unblock;
 use engine::messages::channels::Receiver;
 use engine::shards::ShardsView;
-use keyspace::stats::{DbStats, KeyspaceStats};
+use keyspace::shard::stats::{DbStats, KeyspaceStats};
 use net::future::BoxFuture;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure};

@@ -23,7 +23,7 @@ use engine::help::{HELP, help};
 use engine::route::{Data, Route};
 use engine::spec::{ADMIN, Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{Secrets, Touches};
-use keyspace::names::is_access_key;
+use keyspace::record::names::is_access_key;
 
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 8..=128;
 /// Precedes a stored id that has no uppercase letter. Its CRC16 is 0, so the id keeps the slot that GET locks.

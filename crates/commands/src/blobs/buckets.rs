@@ -9,7 +9,7 @@ use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::messages::bucket_listeners::StreamEvent;
 use engine::nested::Deleted;
-use keyspace::names::is_bucket_name;
+use keyspace::record::names::is_bucket_name;
 
 pub(super) fn buckets(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (readable, mut names) = (ReadableKeys::of_call(call), call.tx.bucket_names());

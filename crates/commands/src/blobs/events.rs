@@ -25,7 +25,7 @@ use engine::host::JobEvent;
 use engine::messages::bucket_listeners::{StreamEvent, publish};
 use engine::refuse;
 use engine::spec::{Flags, Scope, Spec};
-use keyspace::names::is_bucket_name;
+use keyspace::record::names::is_bucket_name;
 use keyspace::{Stop, Tx};
 use serde_json::json;
 use std::sync::Arc;

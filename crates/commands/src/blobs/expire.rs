@@ -26,7 +26,7 @@ use engine::blob_record::{Body, Record};
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use keyspace::Stop;
-use keyspace::names::{List, escaped, version_entry};
+use keyspace::record::names::{List, escaped, version_entry};
 use keyspace::tx::Walk;
 
 /// A step examines at most so many names,

@@ -18,7 +18,7 @@ use engine::blob_record::Body;
 use engine::blob_version::VersionId;
 use engine::call::{Call, Flow};
 use engine::error::Error;
-use keyspace::names::{List, split_version_entry, version_entry};
+use keyspace::record::names::{List, split_version_entry, version_entry};
 use keyspace::tx::Walk;
 
 /// A page of blobs ends after so many.

@@ -12,7 +12,7 @@
 
 use engine::blob_record::Record;
 use engine::blob_version::VersionId;
-use keyspace::names::{List, escaped, split_version_entry, version_entry};
+use keyspace::record::names::{List, escaped, split_version_entry, version_entry};
 use keyspace::tx::Walk;
 use keyspace::{Stop, Tx};
 

@@ -14,7 +14,7 @@ use engine::blob_record::{Record, Summary};
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::refuse;
-use keyspace::names::List;
+use keyspace::record::names::List;
 use keyspace::tx::Walk;
 use wire::reply::Reply;
 
@@ -96,7 +96,7 @@ impl<'c> Page<'c> {
         }
         if self.common_prefix(self.after) == Some(self.after) {
             // The last page ended with this prefix. Only a name of nothing but the highest byte has nothing behind it.
-            return behind_all(self.after).unwrap_or_else(|| vec![0xff; keyspace::names::NAME_BYTES_MAX + 1]);
+            return behind_all(self.after).unwrap_or_else(|| vec![0xff; keyspace::record::names::NAME_BYTES_MAX + 1]);
         }
         [self.after, b"\0"].concat()
     }

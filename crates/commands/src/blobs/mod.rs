@@ -70,7 +70,7 @@ use engine::refuse;
 use engine::route::{Data, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::names::{NAME_BYTES_MAX, is_bucket_name};
+use keyspace::record::names::{NAME_BYTES_MAX, is_bucket_name};
 use wire::args::Args;
 
 pub use access_keys::validate_access_key;

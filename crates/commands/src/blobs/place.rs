@@ -19,7 +19,7 @@ use engine::blob_record::{Body, Record};
 use engine::blob_version::{Lock, Version};
 use engine::call::Call;
 use engine::error::Error;
-use keyspace::names::{List, version_entry};
+use keyspace::record::names::{List, version_entry};
 
 /// The refusal of a further body or version.
 pub(super) const TOO_MANY_BODIES: Error =

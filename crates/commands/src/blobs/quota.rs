@@ -8,7 +8,7 @@ use engine::call::Call;
 use engine::error::Error;
 use engine::quotas::QuotaKind;
 use engine::refuse;
-use keyspace::names::List;
+use keyspace::record::names::List;
 use keyspace::tx::Walk;
 use keyspace::{Stop, Tx};
 

@@ -22,7 +22,7 @@ use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::host::Upload;
 use engine::refuse;
-use keyspace::names::List;
+use keyspace::record::names::List;
 use keyspace::tx::Walk;
 
 /// Highest number of a part, as in S3.

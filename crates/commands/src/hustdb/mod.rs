@@ -9,7 +9,7 @@
 //! (`place`), or refused if that database is in another shard.
 //!
 //! The version of a pair is its key's revision. The versions of elements are stored beside their table
-//! (`keyspace::annotations`). Until a hustdb client writes an element, its version stays 1.
+//! (`keyspace::record::annotations`). Until a hustdb client writes an element, its version stays 1.
 //!
 //! `ver` 0 accepts any version, any other number only exactly this one. `DUP` means that another server has made the
 //! write already, and `ver` is the version there (`WantedVersion`). `EXACT` stores that version whatever there is. Times to live are in seconds; one that is out of
@@ -35,8 +35,8 @@ use engine::help::{HELP, help};
 use engine::route::{Data, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{Dbs, KeyUse, Touches};
-use keyspace::annotations::{ELEMENT_VERSION_MAX, Element, version_after};
 use keyspace::partition::has_expired;
+use keyspace::record::annotations::{ELEMENT_VERSION_MAX, Element, version_after};
 use keyspace::{Event, Kind, Tx};
 use std::borrow::Cow;
 

@@ -139,7 +139,7 @@ fn load_legacy_topologies(call: &mut Call<'_>) -> Result<(), Error> {
 
 /// Checks that deletions of so many bytes can be journaled.
 fn ensure_flush_fits(call: &Call<'_>, bytes: usize) -> Result<(), Error> {
-    if bytes < LARGE_FLUSH_BYTES { Ok(()) } else { call.ensure_room_for(keyspace::reserve::Claim::Flush, bytes) }
+    if bytes < LARGE_FLUSH_BYTES { Ok(()) } else { call.ensure_room_for(keyspace::tx::reserve::Claim::Flush, bytes) }
 }
 
 fn flush_db(call: &mut Call<'_>) -> Result<Flow, Error> {

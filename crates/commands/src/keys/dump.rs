@@ -18,7 +18,7 @@ use engine::refuse;
 use engine::route::Route;
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use keyspace::partition::has_expired;
 use keyspace::{AccessClock, Event, Kind, STRING_BYTES_MAX, Str, Value};
 use rdb::{DumpError, Object, Versions};

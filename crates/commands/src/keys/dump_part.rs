@@ -14,7 +14,7 @@ use base::TimeMs;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use keyspace::Value;
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use keyspace::partition::has_expired;
 use rdb::{Object, PART_BYTES};
 use std::ops::ControlFlow;

@@ -24,7 +24,7 @@ use engine::route::{Cursor, Dispatch, Merge, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::Touches;
 use keyspace::Partition;
-use keyspace::entry::EntryRef;
+use keyspace::index::entry::EntryRef;
 use keyspace::partition::has_expired;
 use std::ops::ControlFlow;
 use values::table::CURSOR_BITS;

@@ -18,7 +18,7 @@ use engine::room::{NO_MEMORY, UNCHECKED_BYTES_MAX, ensure_elements_fit};
 use engine::route::{Data, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use keyspace::{Event, Kind, Str, Value};
 use std::cmp::Ordering;
 use std::ops::{ControlFlow, Range};

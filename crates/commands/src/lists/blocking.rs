@@ -14,7 +14,7 @@ use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
 use keyspace::Kind;
-use keyspace::waiting::WakeWhen;
+use keyspace::partition::waiting::WakeWhen;
 use values::list::End;
 
 const POP: Spec = Spec {

@@ -26,7 +26,7 @@ use engine::route::{Data, Route};
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
-use keyspace::waiting::WakeWhen;
+use keyspace::partition::waiting::WakeWhen;
 use keyspace::{Kind, Stop};
 use std::collections::{BTreeMap, BTreeSet};
 use values::effect::queue::{Moved, RemovalReason};

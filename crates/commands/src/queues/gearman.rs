@@ -16,7 +16,7 @@ use engine::route::{Data, Route};
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
-use keyspace::waiting::WakeWhen;
+use keyspace::partition::waiting::WakeWhen;
 use keyspace::{Kind, Stop};
 
 /// How long a worker has a job unless its connection asks for more time. A server that was killed gives the job out again

@@ -27,7 +27,7 @@ use engine::host::JobEvent;
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
-use keyspace::waiting::WakeWhen;
+use keyspace::partition::waiting::WakeWhen;
 use keyspace::{Kind, Stop};
 use values::effect::queue::RemovalReason;
 use values::effect::stream::ConsumerName;

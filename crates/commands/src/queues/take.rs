@@ -13,7 +13,7 @@ use engine::spec::{Arity, Flags, Keys, Share, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
 use keyspace::Kind;
-use keyspace::waiting::WakeWhen;
+use keyspace::partition::waiting::WakeWhen;
 use values::effect::queue::RemovalReason;
 use values::queue::{Job, JobNumber, Queue};
 use wire::reply::Reply;

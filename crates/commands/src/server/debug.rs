@@ -12,7 +12,7 @@ use engine::refuse;
 use engine::route::Route;
 use engine::spec::{ADMIN, Arity, Flags, Keys, ROW, Scope, Spec};
 use engine::touches::Touches;
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use wire::reply::{Protocol, Reply};
 
 /// Longest DEBUG SLEEP.

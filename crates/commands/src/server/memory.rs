@@ -15,7 +15,7 @@ use engine::host::Memory;
 use engine::route::{Cursor, Dispatch, Merge, Route};
 use engine::spec::{Arity, Flags, Keys, ROW, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::entry::EntryRef;
+use keyspace::index::entry::EntryRef;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap};
 use std::ops::ControlFlow;
@@ -147,7 +147,8 @@ fn usage(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// Bytes that a key and its value take in memory.
 fn bytes_of(entry: &EntryRef<'_>) -> usize {
-    let page_bytes = if let keyspace::entry::Stored::Boxed(value) = entry.stored() { value.page_bytes() } else { 0 };
+    let page_bytes =
+        if let keyspace::index::entry::Stored::Boxed(value) = entry.stored() { value.page_bytes() } else { 0 };
     entry.heap_bytes() + page_bytes + SLOT_BYTES
 }
 

@@ -12,7 +12,7 @@ use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::waiting::Wait;
 use keyspace::Kind;
-use keyspace::waiting::WakeWhen;
+use keyspace::partition::waiting::WakeWhen;
 use values::sorted_set::Direction;
 
 const POP: Spec = Spec {

@@ -17,7 +17,7 @@ use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
 use foldhash::fast::FixedState;
 use hashbrown::hash_table::{Entry, HashTable};
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use keyspace::{Stop, Value};
 use std::hash::BuildHasher;
 use std::ops::ControlFlow;

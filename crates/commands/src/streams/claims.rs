@@ -15,7 +15,7 @@ use engine::error::Error;
 use engine::refuse;
 use engine::spec::{Arity, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::events::Event;
+use keyspace::shard::events::Event;
 use std::collections::BTreeMap;
 use values::effect::stream::{ConsumerName, PendingEntry};
 use values::stream::{Group, Progress, Stream, StreamId};

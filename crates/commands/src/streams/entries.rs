@@ -20,7 +20,7 @@ use engine::route::Route;
 use engine::slices::{self, SliceCursor};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::events::Event;
+use keyspace::shard::events::Event;
 use values::stream::{BlockLimits, Counters, ENTRY_BYTES_MAX, Stream, StreamId, Trim};
 use wire::reply::Reply;
 

@@ -25,7 +25,7 @@ use engine::spec::{Arity, Flags, Keys, Share, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
 use keyspace::Kind;
-use keyspace::events::Event;
+use keyspace::shard::events::Event;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use values::effect::stream::{ConsumerName, PendingEntry};
@@ -175,7 +175,10 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
     }
     if let (0, Some(timeout_ms)) = (served_count, read.options.block_ms) {
-        let kind = keyspace::waiting::WakeWhen { or_gone: true, ..keyspace::waiting::WakeWhen::has(Kind::Stream) };
+        let kind = keyspace::partition::waiting::WakeWhen {
+            or_gone: true,
+            ..keyspace::partition::waiting::WakeWhen::has(Kind::Stream)
+        };
         let retry_ms = claim_retry_ms(call, &read, &wanted)?;
         let flow = call.wait_for_keys(wanted.keys(), &Wait { wanted: kind, timeout_ms, replaced: &[] });
         if let (Flow::Await(Await::Keys(waiter)), Some(retry_ms)) = (&flow, retry_ms) {

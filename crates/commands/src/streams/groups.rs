@@ -16,7 +16,7 @@ use engine::help::{HELP, help};
 use engine::refuse;
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::events::Event;
+use keyspace::shard::events::Event;
 use std::ops::ControlFlow;
 use values::effect::stream::ConsumerName;
 use values::stream::{Consumer, Group, Progress, Stream, StreamId};

@@ -172,6 +172,6 @@ fn wait(call: &mut Call<'_>, wanted: &KeysAndIds<'_>, starts: &[StreamId], timeo
     let lasts = starts.iter().enumerate().filter(|(index, _)| wanted.id(*index) == b"$");
     let texts: Vec<_> = lasts.map(|(index, id)| (wanted.id_at(index), id.text())).collect();
     let replaced: Vec<(usize, &[u8])> = texts.iter().map(|(at, text)| (*at, &**text)).collect();
-    let kind = keyspace::waiting::WakeWhen::has(Kind::Stream);
+    let kind = keyspace::partition::waiting::WakeWhen::has(Kind::Stream);
     call.wait_for_keys(wanted.keys(), &Wait { wanted: kind, timeout_ms, replaced: &replaced })
 }

@@ -11,7 +11,7 @@ use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::spec::{Arity, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::events::Event;
+use keyspace::shard::events::Event;
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 use values::stream::{Pending, Stream, StreamId, Trim};

@@ -6,7 +6,7 @@ use base::decimal::Decimal;
 use base::number::{format_i64, parse_i64};
 use engine::call::{Call, Flow};
 use engine::error::Error;
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use keyspace::{Event, FoundKey, Str};
 
 /// INCR key

@@ -9,7 +9,7 @@ use engine::nested::{Inner, Observer, Origin};
 use engine::run::{Engine, Moment, Ran, Scratch, Verdict, resolve, run};
 use engine::runner::{Mode, Runner, Work};
 use env::Clock;
-use keyspace::access::AccessClock;
+use keyspace::index::access::AccessClock;
 use keyspace::{Begin, Share, Tx};
 use std::cell::RefCell;
 use wire::args::{Args, ArgsQueue};

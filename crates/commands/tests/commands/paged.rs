@@ -179,7 +179,8 @@ fn content(node: &Node) -> String {
 fn is_paged(node: &Node, key: &[u8]) -> bool {
     let partition = node.keyspace.lock(node.keyspace.partition_of(key));
     let entry = partition.find(0, key).map(|place| partition.index(0).entry(place));
-    entry.is_some_and(|entry| matches!(entry.stored(), keyspace::entry::Stored::Boxed(value) if value.is_paged()))
+    entry
+        .is_some_and(|entry| matches!(entry.stored(), keyspace::index::entry::Stored::Boxed(value) if value.is_paged()))
 }
 
 #[test]

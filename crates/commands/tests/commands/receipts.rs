@@ -7,7 +7,7 @@ use engine::receipts::{CallId, Receipt, Receipts, leaves_receipt};
 use engine::run::resolve;
 use engine::{Await, Flow, Session};
 use journal::Position;
-use keyspace::batch::batches;
+use keyspace::record::batch::batches;
 use proptest::test_runner::{Config, TestRunner};
 use std::cell::Cell;
 use std::collections::BTreeSet;

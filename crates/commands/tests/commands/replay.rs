@@ -13,7 +13,7 @@ use engine::scripts::libraries;
 use engine::{Flags, Host, Spec};
 use env::Clock;
 use journal::RecordHead;
-use keyspace::entry::{EntryRef, Stored};
+use keyspace::index::entry::{EntryRef, Stored};
 use keyspace::partition::has_expired;
 use keyspace::{Kind, Value};
 use proptest::prelude::*;
@@ -41,7 +41,7 @@ fn catalog(node: &Node) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 /// What batches said about files of blobs.
-fn blob_files(node: &Node) -> Vec<keyspace::names::BlobFileChanges> {
+fn blob_files(node: &Node) -> Vec<keyspace::record::names::BlobFileChanges> {
     node.keyspace.take_blob_file_changes().into_iter().map(|(_, blob_files)| blob_files).collect()
 }
 

@@ -8,7 +8,7 @@ use base::DbId;
 use engine::Session;
 use env::Clock;
 use keyspace::PHYSICAL_DB_COUNT;
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use std::cell::RefCell;
 use std::rc::Rc;
 use wire::reply::Protocol;

@@ -7,7 +7,7 @@ use base::{BlobFileId, Reader};
 use blobs::{ReadError, Store, places};
 use env::{ReadMode, RealDisk};
 use journal::{Record, RecordHead};
-use keyspace::batch;
+use keyspace::record::batch;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;

@@ -16,7 +16,7 @@ use crate::data_dir;
 use base::{PartitionId, TimeMs, Version};
 use env::{Clock, Disk, RealClock};
 use journal::{HEADER_BYTES, Offline, Position, RecordHead, RecordKind};
-use keyspace::batch::{self, Batch};
+use keyspace::record::batch::{self, Batch};
 use keyspace::{Share, checkpoint};
 use node::inspect::{self, SALVAGED_PATH};
 use node::manifest::{Features, Manifest};

@@ -21,7 +21,7 @@ use base::DbId;
 use base::glob::{Case, glob_matches};
 use foldhash::fast::FixedState;
 use journal::Position;
-use keyspace::events::{CommitReport, Interests, KeyEvent, Listener, Message, Notice};
+use keyspace::shard::events::{CommitReport, Interests, KeyEvent, Listener, Message, Notice};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -19,7 +19,7 @@ use crate::touches::{ChannelArgs, Touches};
 use base::DbId;
 use base::glob::{Case, glob_matches};
 use keyspace::Share;
-use keyspace::events::Message;
+use keyspace::shard::events::Message;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -22,7 +22,7 @@
 use crate::messages::channels::Receiver;
 use foldhash::fast::FixedState;
 use journal::Position;
-use keyspace::events::{Changed, CommitReport};
+use keyspace::shard::events::{Changed, CommitReport};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

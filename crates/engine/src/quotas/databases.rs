@@ -10,7 +10,7 @@
 //! | of any other transaction or script | the quota, and the loan |
 //! | of a transaction over several shards that takes an element in any of them | the quota, and the largest loan |
 //!
-//! Deliberately not here: counting the bytes ([`keyspace::usage`]), and ending a loan (`ops::quotas`).
+//! Deliberately not here: counting the bytes ([`keyspace::shard::usage`]), and ending a loan (`ops::quotas`).
 
 use super::registry::{DatabaseQuota, QuotaKind, grown_loan, loan_bytes_max, nearly_full_bytes};
 use crate::abort::Ending;

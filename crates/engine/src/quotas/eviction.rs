@@ -2,7 +2,7 @@
 //!
 //! Invariant: no partition is locked when it begins, and the evictions are transactions of their own.
 //!
-//! Deliberately not here: which keys go, and how many in each shard ([`keyspace::victims`]).
+//! Deliberately not here: which keys go, and how many in each shard ([`keyspace::eviction`]).
 
 use super::registry::Quotas;
 use crate::role::Role;

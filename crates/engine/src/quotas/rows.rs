@@ -13,7 +13,7 @@ use crate::spec::{ADMIN, Arity, ROW, Scope, Spec};
 use base::DB_COUNT;
 use base::number::parse_u64;
 use base::size::parse_bytes;
-use keyspace::names::is_bucket_name;
+use keyspace::record::names::is_bucket_name;
 
 /// The highest number of quotas. Each is measured several times a second, and has three metrics.
 const QUOTAS_MAX: usize = 10_000;

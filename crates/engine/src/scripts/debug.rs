@@ -31,7 +31,7 @@ use crate::session::Session;
 use crate::spec::{Flags, Scope, Spec};
 use base::{DB_COUNT, DbId, PartitionId};
 use journal::Position;
-use keyspace::hashed::KeyCursor;
+use keyspace::index::hashed::KeyCursor;
 use keyspace::{Begin, BeginError, Keyspace, Tx};
 use script::{
     Called, Console, Debugger, Digest, Engine as Lua, Kind, Run, ScriptFlags, ScriptHost, Stop, Target, sha1_hex,

@@ -5,7 +5,7 @@
 //! start         ─► stored code ─► library set
 //! ```
 //!
-//! The stored code is the data (`keyspace::library`), and the library set is derived from it. The library set changes
+//! The stored code is the data (`keyspace::tx::library`), and the library set is derived from it. The library set changes
 //! only while the partition of libraries is locked, so both change in the same order. Reading it does not need that
 //! lock.
 //!
@@ -21,7 +21,8 @@ use crate::scripts::cache::next_stamp;
 use crate::scripts::declared_keys::Locks;
 use crate::scripts::run::load_library;
 use journal::{Journal, Position};
-use keyspace::{Keyspace, LIBRARY_PARTITION, library};
+use keyspace::tx::library;
+use keyspace::{Keyspace, LIBRARY_PARTITION};
 use script::{LibraryFunction, library_header};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};

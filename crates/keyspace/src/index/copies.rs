@@ -3,7 +3,7 @@
 #![expect(unsafe_code, reason = "slots are owning pointers packed with an access clock")]
 
 use super::Index;
-use crate::entry::{EntryRef, Meta, Payload, Slot};
+use crate::index::entry::{EntryRef, Meta, Payload, Slot};
 
 /// Some entries, in the order in which they were added.
 #[derive(Default)]

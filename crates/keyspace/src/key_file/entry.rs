@@ -6,11 +6,11 @@
 //! tag      the kind, plus 32 if the value is in the journal, plus 64 if `fields` follows: when the next field of a hash expires
 //! value    the image, up to the end of the entry; or home:u64 value_bytes:varint
 //! ```
-//! `key`, `expires` and the image are as in effects. `access` includes the [kept size](crate::size).
+//! `key`, `expires` and the image are as in effects. `access` includes the [kept size](crate::index::size).
 
 use super::NEVER;
-use crate::entry::{EntryRef, Meta, Payload};
-use crate::size::KeptSize;
+use crate::index::entry::{EntryRef, Meta, Payload};
+use crate::index::size::KeptSize;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated, Version};
 use values::effect::{put_expires, read_expires};

@@ -14,10 +14,10 @@ use super::blocks::{BLOCK_HEAD_BYTES, FileError, body_of, damaged, read_exactly,
 use super::salvage::{OnDamage, intact, salvage};
 use super::{HeldFile, KeyFile, KeyStore, Listed, Merge, NEVER, can_be_cold};
 use crate::checkpoint::{self, Loaded};
-use crate::entry::{Entry, Stored};
 use crate::index::Copies;
+use crate::index::entry::{Entry, Stored};
+use crate::index::size::table_bytes;
 use crate::partition::{Mark, Partition, home_bytes};
-use crate::size::table_bytes;
 use base::codec::put_varint;
 use base::number::format_i64;
 use base::{Reader, Truncated, Version};
@@ -45,7 +45,7 @@ pub struct Totals {
     pub(crate) fields_count: u64,
     /// About what their entries take with the images of their values.
     pub(crate) bytes: u64,
-    /// The sum of their [sizes](crate::size), unless `lacks_sizes`: the totals go back to an earlier release.
+    /// The sum of their [sizes](crate::index::size), unless `lacks_sizes`: the totals go back to an earlier release.
     counted_bytes: u64,
     lacks_sizes: bool,
     pub(crate) live: LiveBytes,

@@ -8,8 +8,8 @@
 use super::blocks::{BUFFER_BYTES, FileError, body_of, damaged};
 use super::entry::{FiledEntry, key_of};
 use super::{KeyFile, NEVER, Writer, rank_of};
-use crate::keyspace::Keyspace;
 use crate::partition::Partition;
+use crate::shard::Keyspace;
 use base::{PartitionId, Reader};
 use env::ReadMode;
 use std::ops::{ControlFlow, Range, RangeInclusive};

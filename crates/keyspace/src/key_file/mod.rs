@@ -25,7 +25,6 @@
 
 mod blocks;
 pub(crate) mod entry;
-mod eviction;
 mod file;
 mod filter;
 mod list;
@@ -38,7 +37,6 @@ mod waste;
 mod writer;
 
 pub use blocks::{Cause, FileError, seed_of, verify};
-pub use eviction::Eviction;
 pub(crate) use file::Files;
 pub use file::{KeyFile, set_open_count_max};
 pub use list::{FileList, Totals, load};

@@ -134,7 +134,7 @@ impl KeyStore {
         self.passes[id.index()].lock()
     }
 
-    pub(super) fn try_lock_passes(&self, id: PartitionId) -> Option<MutexGuard<'_, ()>> {
+    pub(crate) fn try_lock_passes(&self, id: PartitionId) -> Option<MutexGuard<'_, ()>> {
         self.passes[id.index()].try_lock()
     }
 
@@ -172,7 +172,7 @@ impl KeyStore {
     }
 
     /// Removes the unneeded files that no root has ever listed. That is safe at any time, also during a replay.
-    pub(super) fn remove_unlisted(&self) {
+    pub(crate) fn remove_unlisted(&self) {
         // One that stays is among the unneeded ones.
         let paths = std::mem::take(&mut *self.dropped.lock());
         for path in &paths {

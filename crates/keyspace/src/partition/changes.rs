@@ -13,10 +13,10 @@
 
 use super::{Db, Partition, SavedAccess};
 use crate::checkpoint::Header;
-use crate::entry::{Entry, Meta, Payload};
 use crate::index::Index;
+use crate::index::entry::{Entry, Meta, Payload};
+use crate::index::size::KeptSize;
 use crate::key_file::{FileList, Files, KeyFile, Totals};
-use crate::size::KeptSize;
 use base::{TimeMs, Version};
 use journal::Position;
 use std::sync::Arc;

@@ -11,9 +11,9 @@
 
 use super::changes::{Filed, Note};
 use super::{Db, Expiring, Partition, fields_deadline, home_bytes};
-use crate::access::AccessClock;
 use crate::checkpoint::INLINE_BYTES_MAX;
-use crate::entry::{EntryRef, Stored};
+use crate::index::access::AccessClock;
+use crate::index::entry::{EntryRef, Stored};
 use crate::index::{Copies, Purpose};
 use crate::key_file::entry::{FiledEntry, due_of};
 use crate::key_file::{FileError, KeyFile, NEVER, Totals};
@@ -326,7 +326,8 @@ impl Partition {
         }
         victims.sort_unstable_by_key(|(coldness, ..)| std::cmp::Reverse(*coldness));
         for (_, hash, block) in &victims[..victims.len().div_ceil(2)] {
-            let place = self.index(db).table().find(*hash, |slot| crate::entry::Slot(slot).address() == block.as_ptr());
+            let place =
+                self.index(db).table().find(*hash, |slot| crate::index::entry::Slot(slot).address() == block.as_ptr());
             self.evict_at(db, *hash, place.expect("an eviction moves no block"));
         }
         is_mostly_changed

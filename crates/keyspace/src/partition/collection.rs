@@ -2,7 +2,7 @@
 //! it.
 
 use super::{Expiring, Partition, Stamp, next_field_expiry};
-use crate::entry::{Meta, Payload, Stored};
+use crate::index::entry::{Meta, Payload, Stored};
 use base::{TimeMs, Version};
 use values::hasher::hash_bytes;
 use values::home::Home;

@@ -3,7 +3,7 @@
 //! Deliberately not here: removing what has expired. That is an ordinary batch (`Tx::remove_expired`).
 
 use super::{Db, Partition};
-use crate::entry::{EntryRef, Stored};
+use crate::index::entry::{EntryRef, Stored};
 use base::TimeMs;
 use std::ops::ControlFlow;
 use values::hasher::hash_bytes;

@@ -13,10 +13,10 @@
 
 use super::string::shared_payload;
 use super::{Db, Expiring, Partition, fields_deadline};
-use crate::batch::{Image, home_in};
 use crate::checkpoint::INLINE_BYTES_MAX;
-use crate::entry::{Entry, Payload, Stored};
-use crate::size::KeptSize;
+use crate::index::entry::{Entry, Payload, Stored};
+use crate::index::size::KeptSize;
+use crate::record::batch::{Image, home_in};
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
 use journal::{Journal, RecordHead, RecordKind, Reserve};
 use std::borrow::Cow;

@@ -6,7 +6,7 @@
 //! Invariant: inverse effects add before they remove, so the collection is never empty in between.
 
 use super::{Db, Partition, Stamp, has_expired};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use base::{Reader, TimeMs};
 use smallvec::SmallVec;
 use std::ops::{ControlFlow, Range};

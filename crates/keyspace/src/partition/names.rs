@@ -1,7 +1,7 @@
 //! Applies changes to blob names, and keeps their keys in order.
 
 use super::{Applied, Partition, Stamp};
-use crate::names::BlobFileChanges;
+use crate::record::names::BlobFileChanges;
 use std::ops::Bound;
 use values::effect::run::RunChange;
 use values::value::{Kind, Value};

@@ -14,7 +14,7 @@
 use super::changes::{Filed, Mark, Note, Progress};
 use super::{Db, Partition};
 use crate::checkpoint::{BlockWriter, INLINE_BYTES_MAX, needs_home};
-use crate::entry::{EntryRef, Stored};
+use crate::index::entry::{EntryRef, Stored};
 use crate::key_file::entry::{due_of, put_entry, put_marker};
 use crate::key_file::{FileList, KeyFile, KeyStore, NEVER, Totals, Writer, rank_of};
 use crate::pieces::{PieceLimits, stays_resident};

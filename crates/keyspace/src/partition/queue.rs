@@ -1,7 +1,7 @@
 //! How changes to a queue are applied.
 
 use super::{Applied, Partition, Stamp};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use std::collections::BTreeMap;
 use values::databases::bodies_db;
 use values::effect::queue::QueueChange;

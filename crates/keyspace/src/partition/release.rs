@@ -6,7 +6,7 @@
 //! committed yet.
 
 use super::{Applied, Partition, Stamp, bytes_to_page};
-use crate::entry::Payload;
+use crate::index::entry::Payload;
 use base::{TimeMs, Truncated, Version};
 use std::sync::Arc;
 use values::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT};

@@ -5,8 +5,8 @@
 //! Invariant: only [`Partition::discard_value`] changes anything that a command can see.
 
 use super::{Partition, Stamp};
-use crate::entry::Stored;
-use crate::fetch::Spilled;
+use crate::index::entry::Stored;
+use crate::record::fetch::Spilled;
 use base::number::format_i64;
 use base::{TimeMs, Version};
 use journal::Position;

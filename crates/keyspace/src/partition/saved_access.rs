@@ -10,7 +10,7 @@
 //! Deliberately not here: the file (`node::access_file`).
 
 use super::{Db, Partition};
-use crate::entry::{ACCESS_BITS, Meta};
+use crate::index::entry::{ACCESS_BITS, Meta};
 use base::Version;
 use values::hasher::hash_bytes;
 use values::table::{CURSOR_BITS, POINT_END, point_of};

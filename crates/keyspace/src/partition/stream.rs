@@ -4,7 +4,7 @@
 //! checkpoint holds an older value of a key that a later record replaces.
 
 use super::{Applied, Partition, Stamp};
-use crate::entry::{Payload, Stored};
+use crate::index::entry::{Payload, Stored};
 use base::Truncated;
 use values::effect::stream::StreamChange;
 use values::home::Home;

@@ -3,7 +3,7 @@
 //! A string that is the canonical form of an integer is stored as the integer. Changing such a number is a put.
 
 use super::{Applied, Partition, Stamp};
-use crate::entry::{Payload, Stored};
+use crate::index::entry::{Payload, Stored};
 use base::number::parse_i64;
 use base::{SharedBytes, TimeMs, Truncated};
 use values::home::Home;
@@ -16,7 +16,7 @@ use values::value::{Kind, Value};
 const PATCHED_INLINE_BYTES_MAX: usize = 512;
 
 /// The capacity of a string that has grown to `length`: the next of four sizes between two powers of two. It does not depend on the
-/// former capacity, so a replay arrives at the same [size](crate::size).
+/// former capacity, so a replay arrives at the same [size](crate::index::size).
 fn capacity_for(length: usize) -> usize {
     length.next_multiple_of(1 << length.ilog2().saturating_sub(2))
 }

@@ -12,7 +12,7 @@
 //! Invariant: the string and the segments of its pages stay until a cycle of checkpoints that began later is installed.
 
 use super::{Applied, Garbage, Partition, Stamp};
-use crate::entry::{Payload, Stored};
+use crate::index::entry::{Payload, Stored};
 use base::codec::put_bytes;
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
 use values::databases::TRANSFERS_DB;

@@ -19,7 +19,7 @@
 use super::inverse::Inverse;
 use super::release::SPILLED_BYTES_MIN;
 use super::{Applied, Db, ExpiredCounts, Expiring, Flushed, Garbage, Partition, Stamp, has_expired};
-use crate::entry::{EntryRef, Meta, Payload, Stored};
+use crate::index::entry::{EntryRef, Meta, Payload, Stored};
 use base::{DB_COUNT, TimeMs, Truncated, Version};
 use std::ops::Range;
 use values::effect::Effect;

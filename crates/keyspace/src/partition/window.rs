@@ -3,7 +3,7 @@
 //! A *window* is a range of that order. It has copies of its cold keys, which stay cold.
 
 use super::{Db, Partition};
-use crate::entry::EntryRef;
+use crate::index::entry::EntryRef;
 use crate::index::{Copies, Index};
 use crate::key_file::Merge;
 use std::ops::{Range, RangeInclusive};

@@ -4,11 +4,11 @@
 //! after the batch.
 
 use super::ReplayError;
-use crate::batch::home_in;
-use crate::entry::Stored;
-use crate::fetch::{Fetch, Spilled};
+use crate::index::entry::Stored;
 use crate::partition::{Partition, Stamp};
-use crate::share::is_selected;
+use crate::record::batch::home_in;
+use crate::record::fetch::{Fetch, Spilled};
+use crate::shard::share::is_selected;
 use base::Reader;
 use values::effect::{Effect, TransferId};
 use values::hasher::hash_bytes;

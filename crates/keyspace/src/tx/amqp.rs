@@ -11,7 +11,7 @@
 
 use super::parts::{Part, Parts};
 use super::{Stop, Tx};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use values::databases::{TOPOLOGY_KEY, TOPOLOGY_SLOT, bodies_db};
 use values::effect;
 use values::hash::{Field, Hash};

@@ -1,10 +1,10 @@
-//! Reads and sets annotations, and updates them when their keys change. See [`crate::annotations`].
+//! Reads and sets annotations, and updates them when their keys change. See [`crate::record::annotations`].
 
 use super::parts::Part;
 use super::{FoundKey, Stop, Tx};
-use crate::annotations::{Element, decode_version, encode_version, version_after};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use crate::partition::has_expired;
+use crate::record::annotations::{Element, decode_version, encode_version, version_after};
 use base::{Reader, TimeMs};
 use values::databases::{LIBRARY_DB, annotated_db, annotations_db};
 use values::effect::sorted_set::{SortedSetChange, put_sorted_set_remove};

@@ -5,9 +5,9 @@
 //! not be committed; see [`Tx::take_damage`].
 
 use super::{FoundKey, Stop, Tx};
-use crate::fetch::Spilled;
 use crate::key_file::can_be_cold;
 use crate::partition::Partition;
+use crate::record::fetch::Spilled;
 use env::ReadMode;
 use std::ops::ControlFlow;
 use values::databases::{annotated_db, annotations_db};

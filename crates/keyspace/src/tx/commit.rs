@@ -5,8 +5,8 @@
 
 use super::parts::{Part, Parts};
 use super::{Committed, Tx};
-use crate::batch::{self, Batch};
 use crate::partition::Garbage;
+use crate::record::batch::{self, Batch};
 use base::Version;
 use journal::{Appended, Journal, RecordHead, RecordKind, Reserve};
 

@@ -8,9 +8,9 @@
 //! Invariant: changes are applied to the keys as they were copied, and at the time at which they were made.
 
 use super::{BEGINNING, Stop, Tx};
-use crate::entry::Stored;
-use crate::events::Notice;
+use crate::index::entry::Stored;
 use crate::partition::{Stamp, has_expired};
+use crate::shard::events::Notice;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated, Version};
 use values::databases::{LIBRARY_DB, annotations_db};

@@ -1,9 +1,9 @@
 //! Collects events and messages in a transaction, and delivers them to the listener at the commit. See
-//! [`crate::events`].
+//! [`crate::shard::events`].
 
 use super::{FoundKey, Tx};
-use crate::events::{CommitReport, Event, KeyEvent, Message, Notice, RecordId};
 use crate::partition::has_expired;
+use crate::shard::events::{CommitReport, Event, KeyEvent, Message, Notice, RecordId};
 use base::{DbId, Reader};
 use journal::Position;
 use smallvec::SmallVec;
@@ -50,9 +50,9 @@ impl Tx<'_> {
         self.rare.as_ref().is_some_and(|rare| rare.notices.iter().any(|notice| matches!(notice, Notice::Message(_))))
     }
 
-    /// See [`Listener::journals_notices`](crate::events::Listener::journals_notices).
+    /// See [`Listener::journals_notices`](crate::shard::events::Listener::journals_notices).
     pub fn journals_notices(&self) -> bool {
-        self.keyspace.listener().is_some_and(crate::events::Listener::journals_notices)
+        self.keyspace.listener().is_some_and(crate::shard::events::Listener::journals_notices)
     }
 
     /// Adds the notices to the record, if there is one and the listener wants that. Returns the record then.

@@ -2,9 +2,9 @@
 
 use super::Tx;
 use super::parts::Part;
-use crate::entry::Stored;
-use crate::fetch::{self, Spilled};
+use crate::index::entry::Stored;
 use crate::partition::{ExpiredCounts, Expiring, has_expired};
+use crate::record::fetch::{self, Spilled};
 use journal::ReadMode;
 use std::ops::ControlFlow;
 use values::effect;

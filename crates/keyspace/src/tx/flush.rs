@@ -15,9 +15,9 @@
 use super::Tx;
 use super::amqp::is_amqp_entry;
 use super::shared_bodies::is_shared_entry;
-use crate::entry::Stored;
-use crate::moment::Shortage;
-use crate::reserve::Claim;
+use crate::index::entry::Stored;
+use crate::tx::moment::Shortage;
+use crate::tx::reserve::Claim;
 use std::collections::{BTreeMap, BTreeSet};
 use values::databases::bodies_db;
 use values::effect;

@@ -1,7 +1,7 @@
 //! Hashes in a transaction.
 
 use super::{Stop, Tx};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use base::TimeMs;
 use values::effect;
 use values::hash::Hash;

@@ -1,7 +1,7 @@
 //! Lists in a transaction.
 
 use super::{Stop, Tx};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use values::effect;
 use values::list::{End, List};
 use values::pages::has_met_unreadable;

@@ -4,8 +4,8 @@
 //! databases.
 
 use super::{FoundKey, Stop, Tx};
-use crate::entry::Stored;
-use crate::names::{BLOB_COPIES_KEY, List, access_key_key, body_key, bucket_key, owner_of, settings_key};
+use crate::index::entry::Stored;
+use crate::record::names::{BLOB_COPIES_KEY, List, access_key_key, body_key, bucket_key, owner_of, settings_key};
 use base::BlobFileId;
 use std::ops::ControlFlow;
 use values::databases::{BODIES_DB, NAMES_DB};

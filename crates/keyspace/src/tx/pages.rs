@@ -1,8 +1,8 @@
 //! Reads the pages that a command will need before it runs, so that it does not wait for the disk under its locks.
 
 use super::{FoundKey, Stop, Tx};
-use crate::entry::Stored;
-use crate::fetch::load_pages_now;
+use crate::index::entry::Stored;
+use crate::record::fetch::load_pages_now;
 use values::pages::Reach;
 use values::value::Value;
 

@@ -6,9 +6,9 @@
 
 use super::commit::{append_detached_or_stop, append_or_stop};
 use super::{BeginError, Needs};
-use crate::batch;
-use crate::keyspace::Keyspace;
 use crate::partition::{Partition, Stamp};
+use crate::record::batch;
+use crate::shard::Keyspace;
 use base::{PartitionId, SharedBytes, TimeMs};
 use journal::{Appended, Journal, RecordHead, RecordKind};
 use parking_lot::MutexGuard;

@@ -5,7 +5,7 @@
 
 use super::shared_bodies::find_shared_body;
 use super::{Stop, Tx};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use crate::partition::Partition;
 use base::TimeMs;
 use journal::Position;

@@ -5,7 +5,7 @@
 
 use super::shared_bodies::body_name;
 use super::{Stop, Tx};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use base::DbId;
 use std::collections::{BTreeMap, BTreeSet};
 use values::databases::bodies_db;

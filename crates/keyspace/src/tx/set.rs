@@ -1,7 +1,7 @@
 //! Sets in a transaction.
 
 use super::{Stop, Tx};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use values::effect;
 use values::set::Set;
 use values::value::{Kind, Value};

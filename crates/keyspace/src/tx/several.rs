@@ -8,15 +8,15 @@
 
 use super::parts::Part;
 use super::{FoundKey, Lookups, Tx};
-use crate::fetch::Spilled;
-use crate::keyspace::Keyspace;
+use crate::record::fetch::Spilled;
+use crate::shard::Keyspace;
 use base::{PartitionId, Version};
 use journal::Position;
 
 /// The state of a key: absent, or its physical database and the version that last changed it.
 ///
 /// Equal states mean equal content, with one exception: a key that was absent both times may have existed in between. A
-/// [`crate::watching::Witness`] detects that.
+/// [`crate::partition::watching::Witness`] detects that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyState(Option<(u8, Version)>);
 

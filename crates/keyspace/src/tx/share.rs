@@ -1,7 +1,7 @@
-//! Changes the share of a shard (`crate::share`). Every partition must be locked.
+//! Changes the share of a shard (`crate::shard::share`). Every partition must be locked.
 
 use super::Tx;
-use crate::share::{SHARE_ROW, SPLIT_ROW, Selection, Share};
+use crate::shard::share::{SHARE_ROW, SPLIT_ROW, Selection, Share};
 use base::DbId;
 use base::number::format_i64;
 use values::effect;

@@ -13,7 +13,7 @@
 
 use super::parts::Part;
 use super::{Stop, Tx};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use crate::partition::Partition;
 use base::DbId;
 use base::number::format_i64;

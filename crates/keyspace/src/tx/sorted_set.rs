@@ -1,7 +1,7 @@
 //! Sorted sets in a transaction.
 
 use super::{Stop, Tx};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use values::effect::sorted_set::{put_sorted_set_put, put_sorted_set_remove};
 use values::sorted_set::SortedSet;
 use values::value::{Kind, Value};

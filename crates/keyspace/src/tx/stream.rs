@@ -4,7 +4,7 @@
 //! and found a stream or nothing.
 
 use super::{Stop, Tx};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use base::TimeMs;
 use values::effect::stream as effects;
 use values::effect::stream::{ConsumerName, PendingEntry};

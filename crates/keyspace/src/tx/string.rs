@@ -16,7 +16,7 @@
 
 use super::parts::Part;
 use super::{FoundKey, Stop, Tx};
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use base::{SharedBytes, TimeMs, Version};
 use std::borrow::Cow;
 use std::ops::Range;

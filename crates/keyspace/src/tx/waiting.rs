@@ -1,9 +1,9 @@
-//! Waiting for keys, watching absent ones, and noting which of them have changed: see [`crate::waiting`] and
-//! [`crate::watching`].
+//! Waiting for keys, watching absent ones, and noting which of them have changed: see [`crate::partition::waiting`] and
+//! [`crate::partition::watching`].
 
 use super::Tx;
-use crate::waiting::{Ready, Waiter, WakeWhen};
-use crate::watching::Witness;
+use crate::partition::waiting::{Ready, Waiter, WakeWhen};
+use crate::partition::watching::Witness;
 use base::{DbId, Reader};
 use values::databases::LIBRARY_DB;
 use values::effect::Effect;

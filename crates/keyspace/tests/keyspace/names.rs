@@ -3,7 +3,7 @@
 use base::{BlobFileId, DbId, TimeMs};
 use env::Clock;
 use journal::{Journal, Options, Position, Record, SEGMENT_BYTES_MIN, SyncMode};
-use keyspace::names::List;
+use keyspace::record::names::List;
 use keyspace::{AccessClock, Begin, Keyspace, NAMES_DB, Stop, Tx, tx::Walk};
 use sim::{SimClock, SimDisk};
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use crate::node::Node;
 use base::Version;
 use env::Clock;
 use journal::{RecordHead, RecordKind, Reserve};
-use keyspace::batch::{self, Batch};
+use keyspace::record::batch::{self, Batch};
 use keyspace::replay::{Order, replay_record};
 use replication::{Action, Driver, Event, FEATURES_PATH, MEMBERS_PATH, VOTE_PATH};
 use std::cell::Cell;

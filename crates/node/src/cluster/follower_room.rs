@@ -6,7 +6,7 @@
 //! Positions do not give that size, because the leader's own images lie between the batches.
 //!
 //! Deliberately not here: which follower counts ([`Driver::follower_room`]), and which writes may use its room
-//! ([`keyspace::reserve`]).
+//! ([`keyspace::tx::reserve`]).
 
 use journal::{Extent, Journal, Position};
 use replication::Driver;

@@ -7,7 +7,7 @@ use engine::blob_record::{Body, Record, files_of, put_files};
 use engine::host::Upload;
 use env::{Disk, ReadMode};
 use journal::SyncMode;
-use keyspace::names::{List, version_entry};
+use keyspace::record::names::{List, version_entry};
 use keyspace::{Begin, Tx};
 use node::manifest::MANIFEST_PATH;
 use node::{blob_files, inspect};

@@ -4,7 +4,7 @@ use crate::rig::{Rig, spill_at};
 use crate::steps::{Step, check_all, on_collections, take};
 use journal::SyncMode;
 use keyspace::checksums::POSITION_END;
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use keyspace::partition::PagingStep;
 use node::MemoryLimit;
 use proptest::prelude::*;

@@ -12,7 +12,7 @@ use base::{DB_COUNT, DbId, TimeMs};
 use config::SettingId;
 use engine::health::{Finding, QueueFilter};
 use keyspace::Value;
-use keyspace::entry::Stored;
+use keyspace::index::entry::Stored;
 use keyspace::partition::has_expired;
 use service::Server;
 use std::cmp::Reverse;

@@ -95,7 +95,7 @@ impl Marks {
     pub(super) fn read(server: &Server) -> Result<Marks, Stop> {
         let (node, mut marks) = (&server.node, Marks::default());
         let is_mark = |name: &[u8]| name.len() > STALE_PREFIX.len() && name.starts_with(STALE_PREFIX);
-        let rows = keyspace::catalog::rows(&node.keyspace.lock(CATALOG_PARTITION), &node.journal, is_mark);
+        let rows = keyspace::tx::catalog::rows(&node.keyspace.lock(CATALOG_PARTITION), &node.journal, is_mark);
         let rows = rows.map_err(|error| Stop::Broken(format!("cannot read the marks of stale keys: {error}")))?;
         let mark = |(row, offset): (Vec<u8>, Vec<u8>)| {
             (base::number::parse_u64(&offset).unwrap_or(0), Name(row[STALE_PREFIX.len()..].into()))

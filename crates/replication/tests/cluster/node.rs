@@ -11,12 +11,12 @@ use blobs::Store;
 use bytes::Bytes;
 use env::{Clock, ReadMode};
 use journal::{Journal, Options, Position, Record, RecordHead, RecordKind, Reserve, SyncMode};
-use keyspace::batch::{self, Batch};
 use keyspace::checkpoint::{self, BlockWriter, Header};
-use keyspace::entry::Stored;
-use keyspace::fetch::read;
-use keyspace::names::BlobFileChanges;
+use keyspace::index::entry::Stored;
 use keyspace::pieces::PieceLimits;
+use keyspace::record::batch::{self, Batch};
+use keyspace::record::fetch::read;
+use keyspace::record::names::BlobFileChanges;
 use keyspace::replay::{Order, replay_record};
 use keyspace::{
     AccessClock, Begin, CATALOG_PARTITION, Keyspace, PHYSICAL_DB_COUNT, Partition, Share, Spilled, Stop, Tx,

@@ -6,7 +6,7 @@ use super::{
 use env::Clock;
 use journal::{Journal, Position, Record};
 use keyspace::replay::{Order, replay_record};
-use keyspace::share::Selection;
+use keyspace::shard::share::Selection;
 use keyspace::{CATALOG_PARTITION, Keyspace, Spilled};
 use replication::{Append, MEMBERS_PATH, Members, VOTE_PATH, Vote};
 use sim::{SimClock, SimDisk};

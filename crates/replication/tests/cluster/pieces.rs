@@ -11,7 +11,7 @@ use base::checksum::Crc64;
 use blobs::{Changes, Unnamed};
 use env::ReadMode;
 use journal::Position;
-use keyspace::names::BlobFileChanges;
+use keyspace::record::names::BlobFileChanges;
 use replication::{Event, MemberId, Role};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,7 +14,7 @@ use super::pieces::{FIRSTS, Naming, named_in, piece_of};
 use super::plant::Plant;
 use base::BlobFileId;
 use journal::Position;
-use keyspace::names::BlobFileChanges;
+use keyspace::record::names::BlobFileChanges;
 use replication::{Change, ClusterId, Event, Member, MemberId, Members, Role, Vote};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -300,13 +300,13 @@ impl Server {
     }
 
     fn stored_version(&self, partition: &Partition) -> Result<u64, String> {
-        let digits = keyspace::catalog::row(partition, &self.node.journal, VERSION).map_err(unreadable)?;
+        let digits = keyspace::tx::catalog::row(partition, &self.node.journal, VERSION).map_err(unreadable)?;
         Ok(digits.and_then(|digits| base::number::parse_u64(&digits)).unwrap_or(0))
     }
 
     fn stored_rows(&self, partition: &Partition) -> Result<Rows, String> {
         let is_of_catalog = |name: &[u8]| !name.starts_with(datadir::replicaof::NAME) && !sharding::is_own_row(name);
-        keyspace::catalog::rows(partition, &self.node.journal, is_of_catalog).map_err(unreadable)
+        keyspace::tx::catalog::rows(partition, &self.node.journal, is_of_catalog).map_err(unreadable)
     }
 
     /// Enforces the rows in the journal. A member calls this before it serves as the leader.

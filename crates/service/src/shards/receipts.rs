@@ -14,7 +14,7 @@ use base::Reader;
 use engine::receipts::{CallId, Fence, Receipt, Receipts};
 use env::Clock;
 use journal::{Journal, Position, Record};
-use keyspace::batch::batches;
+use keyspace::record::batch::batches;
 #[cfg(debug_assertions)]
 use net::faults::{Bug, NO_CLIENT, Step};
 use node::manifest::Features;

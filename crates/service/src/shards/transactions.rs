@@ -10,8 +10,8 @@ use base::TimeMs;
 use engine::Error;
 use env::Clock;
 use futures_util::future::join_all;
-use keyspace::key_set::KeySet;
-use keyspace::locks::{Mode, Ticket};
+use keyspace::shard::key_set::KeySet;
+use keyspace::shard::locks::{Mode, Ticket};
 use keyspace::{CATALOG_PARTITION, Share};
 use node::cluster::LeaderEpoch;
 use node::manifest::Features;
@@ -109,7 +109,7 @@ impl Server {
         if !epoch.leads() {
             return;
         }
-        let rows = keyspace::catalog::rows(&node.keyspace.lock(CATALOG_PARTITION), &node.journal, is_row);
+        let rows = keyspace::tx::catalog::rows(&node.keyspace.lock(CATALOG_PARTITION), &node.journal, is_row);
         let read =
             |rows| Participant::recover(&rows, &node.keyspace.key_locks).map_err(|_| "an intent is malformed".into());
         match rows.map_err(Into::into).and_then(read) {

@@ -21,7 +21,7 @@ use engine::role::Role;
 use engine::scripts::libraries::LibrarySet;
 use engine::table;
 use env::process;
-use keyspace::stats::{DbStats, KeyspaceStats};
+use keyspace::shard::stats::{DbStats, KeyspaceStats};
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
@@ -130,7 +130,7 @@ fn server(ctx: &InfoContext<'_>, out: &mut String) {
         "uptime_in_days": uptime_seconds / (24 * 3600),
         "hz": host.setting("hz").unwrap_or_default(),
         "configured_hz": host.setting("hz").unwrap_or_default(),
-        "lru_clock": (host.wall_us() / 1_000_000) & ((1 << keyspace::entry::ACCESS_BITS) - 1),
+        "lru_clock": (host.wall_us() / 1_000_000) & ((1 << keyspace::index::entry::ACCESS_BITS) - 1),
         "executable": executable,
         "config_file": host.settings.file().map(|path| path.display().to_string()).unwrap_or_default(),
         "io_threads_active": 0,

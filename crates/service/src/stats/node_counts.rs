@@ -1,6 +1,6 @@
 //! The counters that a node keeps itself, for INFO.
 
-use keyspace::stats::KeyspaceStats;
+use keyspace::shard::stats::KeyspaceStats;
 use node::Node;
 use std::sync::atomic::Ordering;
 

@@ -3,7 +3,7 @@
 //! Invariant: an intent is aborted only if the primary has not decided, and no longer can.
 
 use super::{Id, Kind, Network, Request, Status};
-use keyspace::key_set::KeySet;
+use keyspace::shard::key_set::KeySet;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How a transaction has ended for its coordinator.

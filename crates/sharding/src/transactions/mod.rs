@@ -40,7 +40,7 @@ use crate::reports::{put_list, put_numbers, read_list};
 use base::codec::put_varint;
 use base::slot::SLOT_COUNT;
 use base::{Reader, TimeMs, Truncated};
-use keyspace::key_set::KeySet;
+use keyspace::shard::key_set::KeySet;
 
 /// The flags of a request. All but the first need the feature `wide-transactions`.
 const WAITS: u64 = 1;

@@ -4,8 +4,8 @@
 
 use super::{Coordinator, Id, Kind, Network, Outcome, Participant, Request, Status};
 use base::TimeMs;
-use keyspace::key_set::KeySet;
-use keyspace::locks::{KeyLocks, Mode};
+use keyspace::shard::key_set::KeySet;
+use keyspace::shard::locks::{KeyLocks, Mode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};

@@ -30,7 +30,7 @@ use engine::nested::{Inner, Observer, Origin};
 use engine::run::{self, Engine, Ran, Resolved, Retry, Scratch, resolve};
 use engine::session::Session;
 use engine::spec::{Flags, Scope};
-use keyspace::access::Frequency;
+use keyspace::index::access::Frequency;
 use keyspace::{AccessClock, Begin, Kind, STRING_BYTES_MAX, Stop, Tx};
 use node::Node;
 use rdb::{Extras, Key, Object, Part, Value};

@@ -11,7 +11,7 @@ use crate::event_stream::Events;
 use crate::problem::{refuse, refuse_error};
 use crate::request::Method;
 use config::SettingId;
-use keyspace::events::Interests;
+use keyspace::shard::events::Interests;
 use service::executor::{CallError, OrEnded, may};
 use wire::http::{percent_decode, query_decode};
 

@@ -9,7 +9,7 @@ use super::packet::{
 use base::{PartitionId, Reader, Truncated, Version};
 use engine::messages::channels::ChannelKind;
 use journal::Position;
-use keyspace::events::{CommitReport, Interests};
+use keyspace::shard::events::{CommitReport, Interests};
 use parking_lot::Mutex;
 use placement::NodeId;
 use service::Server;
@@ -201,7 +201,7 @@ pub(in crate::shards) fn invalidate_all(server: &Server) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use keyspace::events::RecordId;
+    use keyspace::shard::events::RecordId;
 
     fn record(version: u64) -> RecordId {
         RecordId { partition: PartitionId(3), version: Version(version) }

@@ -13,7 +13,7 @@ use clients::ClientRegistry;
 use engine::messages::channels::each_message;
 use futures_util::future::join_all;
 use journal::Position;
-use keyspace::events::{CommitReport, Interests, Notice, RecordId};
+use keyspace::shard::events::{CommitReport, Interests, Notice, RecordId};
 use parking_lot::Mutex;
 use placement::NodeId;
 use service::Server;
@@ -116,7 +116,7 @@ impl Outbox {
         &state.streams.entry(node).or_insert_with(start).0
     }
 
-    /// See [`Listener::note`](keyspace::events::Listener::note).
+    /// See [`Listener::note`](keyspace::shard::events::Listener::note).
     pub(in crate::shards) fn note(
         &self,
         server: &Server,

@@ -12,7 +12,7 @@
 use base::codec::{put_bytes, put_varint};
 use base::{PartitionId, Reader, Truncated, Version};
 use engine::messages::channels::ChannelKind;
-use keyspace::events::{Changed, CommitReport, RecordId};
+use keyspace::shard::events::{Changed, CommitReport, RecordId};
 use placement::NodeId;
 
 pub(in crate::shards) const MESSAGE: u8 = 1;
@@ -40,7 +40,7 @@ pub(in crate::shards) fn put_message(
     put_bytes(out, message);
 }
 
-/// The item for [`Notice::Unsubscribed`](keyspace::events::Notice::Unsubscribed).
+/// The item for [`Notice::Unsubscribed`](keyspace::shard::events::Notice::Unsubscribed).
 pub(super) fn unsubscribed_item(client: u64, token: u64) -> Vec<u8> {
     let mut item = vec![UNSUBSCRIBED];
     put_varint(&mut item, client);

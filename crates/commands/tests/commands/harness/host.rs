@@ -21,7 +21,7 @@ use engine::messages::channels::{Channels, Receiver, SubscriptionCounts};
 use engine::messages::tracking::Tracking;
 use engine::session::Session;
 use env::Clock;
-use keyspace::stats::KeyspaceStats;
+use keyspace::shard::stats::KeyspaceStats;
 use sim::SimClock;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};

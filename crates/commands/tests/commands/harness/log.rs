@@ -3,7 +3,7 @@
 use engine::messages::channels::{ChannelKind, Channels, Delivery, Receiver};
 use engine::messages::tracking::Tracking;
 use journal::Position;
-use keyspace::events::{CommitReport, Listener, Notice};
+use keyspace::shard::events::{CommitReport, Listener, Notice};
 use std::fmt::Write;
 use std::sync::{Arc, Mutex};
 

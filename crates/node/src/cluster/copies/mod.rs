@@ -25,7 +25,7 @@ use crate::node::Node;
 use base::Version;
 use env::Clock;
 use journal::Position;
-use keyspace::batch::Image;
+use keyspace::record::batch::Image;
 use keyspace::{Home, Partition, Spilled};
 use message::{BatchId, Copied, Part, Request, decode_answer};
 use replication::{MemberId, VERSION_GAP};

@@ -8,7 +8,7 @@ use super::control::Message;
 use super::host::Host;
 use super::world::{Ticket, VOTER_COUNT, World, group_id, member, node_at};
 use journal::Position;
-use keyspace::share::SPLIT_ROW;
+use keyspace::shard::share::SPLIT_ROW;
 use keyspace::{Begin, CATALOG_PARTITION, Share, Tx};
 use node::cluster::LeaderEpoch;
 use node::split::{Split, SplitHost, activate, conclude};

@@ -3,7 +3,7 @@
 use super::cluster::node::Node;
 use base::TimeMs;
 use journal::Journal;
-use keyspace::waiting::Ready;
+use keyspace::partition::waiting::Ready;
 use keyspace::{AccessClock, Garbage, Keyspace, Moment};
 use node::cluster::LeaderEpoch;
 use node::split::SplitHost;

@@ -11,7 +11,7 @@ use super::caller::Caller;
 use super::{Callee, Link};
 use crate::Server;
 use keyspace::Keyspace;
-use keyspace::hashed::KeyHash;
+use keyspace::index::hashed::KeyHash;
 use keyspace::prefetch::{Depth, LookAhead};
 use net::future::BoxFuture;
 use net::rpc::Responder;

@@ -17,7 +17,7 @@ use engine::receipts::leaves_receipt;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
 use engine::{Error, Flags, Scope};
-use keyspace::key_set::KeySet;
+use keyspace::shard::key_set::KeySet;
 use placement::NodeId;
 use routing::call::{Answer, Call, Outcome, Watch, spelling};
 use routing::site::{is_left_here, runs_here};

@@ -12,7 +12,7 @@ use engine::run::Resolved;
 use engine::transaction::is_atomic_command;
 use engine::{Flags, refuse};
 use env::Clock;
-use keyspace::key_set::KeySet;
+use keyspace::shard::key_set::KeySet;
 use routing::call::{Call, Failure, Outcome, Watch};
 use routing::step::{AS_WORKER, IF_WORKER, Receipt, Step};
 use sharding::ShardMap;

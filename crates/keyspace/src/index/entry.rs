@@ -24,7 +24,7 @@
 
 #![expect(unsafe_code, reason = "one thin block per key instead of a struct of boxes is half the memory")]
 
-use crate::size::KeptSize;
+use crate::index::size::KeptSize;
 use base::{TimeMs, Version};
 use std::ptr::NonNull;
 use values::home::Home;

@@ -51,7 +51,7 @@ impl Usage {
     }
 }
 
-/// The [sizes](crate::size) of the keys of a database.
+/// The [sizes](crate::index::size) of the keys of a database.
 fn bytes_of(partition: &Partition, db: DbId) -> u64 {
     let db = partition.physical(db);
     [db, annotations_db(db), bodies_db(db)].into_iter().map(|db| partition.counted_bytes(db)).sum()

@@ -8,11 +8,11 @@
 //! Invariant: a share loses keys only while all partitions are locked. So a command that checks it under its own locks never
 //! uses a key that belongs to another shard.
 
-use crate::batch::{self, Batch};
-use crate::entry::{Meta, Payload, Stored};
-use crate::keyspace::Keyspace;
+use crate::index::entry::{Meta, Payload, Stored};
+use crate::index::size::KeptSize;
 use crate::partition::Partition;
-use crate::size::KeptSize;
+use crate::record::batch::{self, Batch};
+use crate::shard::Keyspace;
 use base::slot::SLOT_COUNT;
 use base::{DB_COUNT, DbId, PartitionId, Reader, Truncated, Version};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};

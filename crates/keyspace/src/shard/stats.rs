@@ -13,7 +13,7 @@ use base::{DB_COUNT, DbId, TimeMs, Version};
 pub struct Sizes {
     /// What is in memory.
     pub used_bytes: usize,
-    /// The [sizes](crate::size) of all keys, in memory or not. The bodies of blobs belong on disk, and count only while they are in memory.
+    /// The [sizes](crate::index::size) of all keys, in memory or not. The bodies of blobs belong on disk, and count only while they are in memory.
     pub data_bytes: usize,
     /// The part of `used_bytes` that the filters and indexes of key files take.
     pub summary_bytes: usize,

@@ -14,7 +14,7 @@
 //! Invariant: `Db::conversion` belongs to a key that was not deleted, replaced or spilled since.
 
 use super::{Db, Partition};
-use crate::entry::{Entry, Stored};
+use crate::index::entry::{Entry, Stored};
 use base::TimeMs;
 use values::databases::{LIBRARY_DB, TOPOLOGY_KEY, annotated_db};
 use values::effect::sorted_set::SortedSetChange;

@@ -27,7 +27,7 @@ pub struct ShardBytes {
 
 /// The state of one database.
 #[derive(Default)]
-pub(super) struct QuotaState {
+pub(crate) struct QuotaState {
     others: RwLock<Vec<ShardBytes>>,
     /// The size and the time at which a search has last found no candidate.
     exhausted_bytes: AtomicU64,

@@ -5,7 +5,7 @@
 //! - LFU policies and OBJECT FREQ: 11 bits of minutes, then an 8-bit logarithmic counter. The counter grows and decays
 //!   as in Redis (`lfu-log-factor`, `lfu-decay-time`; redis.conf, "LRU/LFU").
 
-use crate::entry::ACCESS_BITS;
+use crate::index::entry::ACCESS_BITS;
 
 const SECONDS_MASK: u32 = (1 << ACCESS_BITS) - 1;
 const MINUTES_MASK: u32 = (1 << (ACCESS_BITS - 8)) - 1;

@@ -1,6 +1,6 @@
 //! A range of a paged value as it was at one moment, for a reply that is sent while it is read (ADR 0066).
 
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use crate::tx::Tx;
 use std::ops::Range;
 use values::error::ReadError;

@@ -7,11 +7,11 @@
 //!
 //! Deliberately not here: the memory limit.
 
-use super::{Merge, can_be_cold};
-use crate::access::AccessClock;
-use crate::keyspace::Keyspace;
+use crate::index::access::AccessClock;
+use crate::key_file::{Merge, can_be_cold};
 use crate::partition::{Partition, Pass};
 use crate::pieces::PieceLimits;
+use crate::shard::Keyspace;
 use base::{PartitionId, TimeMs};
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;

@@ -11,8 +11,8 @@
 //! Invariants: a ticket joins all its queues at once, so tickets of one shard never wait for each other in a cycle. A lock that
 //! is held never waits for further keys.
 
-use crate::key_set::{KeySet, SlotKeys};
-use crate::waiting::Ready;
+use crate::partition::waiting::Ready;
+use crate::shard::key_set::{KeySet, SlotKeys};
 use base::checksum::crc32c;
 use base::slot::slot_of;
 use foldhash::fast::FixedState;

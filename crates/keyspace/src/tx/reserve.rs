@@ -11,7 +11,7 @@
 //!
 //! Deliberately not here: commands that add data, which are all refused ([`crate::Moment::refuse_growth`]).
 
-use crate::moment::Shortage;
+use crate::tx::moment::Shortage;
 use journal::Journal;
 
 /// Bytes of a record beside the arguments it was made from.

@@ -5,8 +5,8 @@
 //! Invariant: `paged_keys` has the key of every paged collection. A key that is no longer one is removed when a walk reaches it.
 
 use super::Partition;
-use crate::entry::{Payload, Stored};
-use crate::fetch::Spilled;
+use crate::index::entry::{Payload, Stored};
+use crate::record::fetch::Spilled;
 use base::TimeMs;
 use journal::{Journal, Position};
 use std::sync::Arc;

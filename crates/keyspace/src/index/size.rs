@@ -13,7 +13,7 @@
 //!
 //! Invariant: only a write increases the size of a key. If a release counts anything as larger, see `service::allowance`.
 
-use crate::entry::{ACCESS_BITS, Entry, EntryRef, Meta, Payload, Stored};
+use crate::index::entry::{ACCESS_BITS, Entry, EntryRef, Meta, Payload, Stored};
 use base::number::parse_i64;
 use base::{SharedBytes, Truncated};
 use values::limits::SHARED_BYTES_MIN;

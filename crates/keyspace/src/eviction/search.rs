@@ -6,31 +6,21 @@
 //! A *table* is one database of one partition. The *pool* keeps the best candidates of earlier samples, so a sample of busy keys
 //! costs none of them. Redis approximates LRU in the same way ("Key eviction", in its manual).
 //!
-//! | file | what it does |
-//! |---|---|
-//! | `rule` | which keys are candidates, how they rank, and how a table is sampled |
-//! | `quota` | evicts for the quota of a database |
-//!
 //! Invariants:
 //! - A search locks one partition at a time, and holds no other lock meanwhile.
 //! - A victim may have changed since it was sampled. [`Search::confirm`] checks it under the lock that removes it.
 //!
 //! Deliberately not here: `maxmemory` (`node::memory`), and the hands that move pages and unchanged keys out of memory.
 
-mod quota;
-mod rule;
-
-pub use quota::{QuotaEviction, ShardBytes};
-pub use rule::{Order, Rule, Scope};
-
-use crate::access::AccessClock;
-use crate::entry::EntryRef;
-use crate::keyspace::Keyspace;
+use super::quota;
+use super::rule::{Rule, Sample};
+use crate::index::access::AccessClock;
+use crate::index::entry::EntryRef;
 use crate::partition::Partition;
+use crate::shard::Keyspace;
 use crate::tx::Tx;
 use base::{DB_COUNT, PartitionId};
 use parking_lot::{Mutex, MutexGuard};
-use rule::Sample;
 use values::hasher::hash_bytes;
 use values::table::mixed;
 
@@ -70,7 +60,7 @@ impl Victim {
 #[derive(Default)]
 pub(crate) struct Victims {
     pools: Mutex<Vec<(Rule, Pool)>>,
-    quotas: [quota::QuotaState; DB_COUNT],
+    pub(crate) quotas: [quota::QuotaState; DB_COUNT],
 }
 
 /// A table with candidates.

@@ -8,9 +8,9 @@
 //!
 //! Invariant: [`LIBRARY_DB`] holds strings only, and none of them expires.
 
-use crate::entry::{EntryRef, Stored};
-use crate::fetch::{self, Spilled};
-use crate::keyspace::Keyspace;
+use crate::index::entry::{EntryRef, Stored};
+use crate::record::fetch::{self, Spilled};
+use crate::shard::Keyspace;
 use crate::tx::Tx;
 use base::number::format_i64;
 use env::ReadMode;

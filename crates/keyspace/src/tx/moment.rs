@@ -2,7 +2,7 @@
 //!
 //! Deliberately not here: the clock, and measuring memory. The node fills this in; commands only read it.
 
-use crate::access::AccessClock;
+use crate::index::access::AccessClock;
 use base::TimeMs;
 use journal::{Journal, WriteFault};
 

@@ -4,8 +4,8 @@
 //! with the value inside an effect, or a record of images. Deliberately not here: putting the value back into its entry
 //! (`Partition::make_resident`).
 
-use crate::batch::{self, Image};
-use crate::entry::Entry;
+use crate::index::entry::Entry;
+use crate::record::batch::{self, Image};
 use base::{PartitionId, Reader, SharedBytes, Version, Wait};
 use env::ReadMode;
 use journal::{Journal, Offline, Position, ReadNow, RecordHead, RecordKind};

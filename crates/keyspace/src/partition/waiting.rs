@@ -14,8 +14,8 @@
 //! Invariants: within a queue, the first waiter is served first; one thread at a time serves a queue; there is no queue
 //! without waiters.
 
-use crate::entry::{EntryRef, Stored};
-use crate::watching::Watching;
+use crate::index::entry::{EntryRef, Stored};
+use crate::partition::watching::Watching;
 use base::{DbId, PartitionId};
 use std::any::Any;
 use std::collections::BTreeMap;

@@ -4,9 +4,9 @@
 //!
 //! Invariant: [`CATALOG_DB`] holds strings only, and none of them expires.
 
-use crate::library::read_string;
 use crate::partition::Partition;
 use crate::tx::Tx;
+use crate::tx::library::read_string;
 use journal::Journal;
 use std::collections::BTreeMap;
 use values::databases::CATALOG_DB;

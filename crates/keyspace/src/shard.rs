@@ -1,14 +1,21 @@
 //! All partitions of a node, each behind its own lock.
 
-use crate::events::{Interests, Listener};
+pub mod events;
+pub mod key_set;
+pub mod locks;
+pub mod share;
+pub mod stats;
+pub mod usage;
+
+use crate::eviction::Victims;
 use crate::key_file::KeyStore;
-use crate::locks::KeyLocks;
-use crate::names::BlobFileChanges;
 use crate::partition::Partition;
-use crate::share::ShareState;
-use crate::stats::Sizes;
-use crate::usage::Usage;
-use crate::victims::Victims;
+use crate::record::names::BlobFileChanges;
+use crate::shard::events::{Interests, Listener};
+use crate::shard::locks::KeyLocks;
+use crate::shard::share::ShareState;
+use crate::shard::stats::Sizes;
+use crate::shard::usage::Usage;
 use base::slot::{SLOT_COUNT, slot_of};
 use base::{DB_COUNT, DbId, PartitionId, Wait};
 use journal::Position;

@@ -19,7 +19,7 @@
 //!
 //! Deliberately not here: the content of properties and records (`commands/src/blobs`).
 
-use crate::entry::Stored;
+use crate::index::entry::Stored;
 use crate::{Keyspace, NAMES_DB};
 use base::BlobFileId;
 

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the score of a key does not fall while it is left alone. So a pool can compare samples of different ages.
 
-use crate::access::AccessClock;
-use crate::entry::{EntryRef, Stored};
+use crate::index::access::AccessClock;
+use crate::index::entry::{EntryRef, Stored};
 use crate::partition::Partition;
 use base::{DB_COUNT, DbId};
 use values::databases::{BODIES_DB, CATALOG_DB, LIBRARY_DB, TOPOLOGY_KEY};
