@@ -27,11 +27,17 @@
 //!
 //! Deliberately not here: files. Blocks are written to byte buffers and read from them.
 
+mod assembly;
+mod key_files;
+
+pub use key_files::load_key_files;
+
 use crate::index::entry::{EntryRef, Meta, Payload, Stored};
 use crate::index::size::KeptSize;
-use crate::key_file::FileList;
+use crate::key_file::{Damage, FileList, Refusal};
 use crate::partition::Partition;
-use crate::pieces::{Assembly, Piece, PieceLimits, stays_resident};
+use crate::pieces::{Piece, PieceLimits, stays_resident};
+use assembly::Assembly;
 use base::checksum::crc32c;
 use base::codec::{put_bytes, put_varint};
 use base::number::format_i64;
@@ -48,9 +54,6 @@ const FORMAT: u32 = 2;
 const FORMAT_OLDEST: u32 = 1;
 const HEADER_BYTES: usize = 52;
 const END_BYTES: usize = 24;
-/// Values up to this size are copied from memory into the checkpoint. Larger ones get a home in the journal first,
-/// unless they are written in pieces.
-pub const INLINE_BYTES_MAX: usize = 4 << 10;
 /// Maximum attempts to write one value in pieces. If a command replaces it during each attempt, it is written whole.
 const PIECES_TRIES_MAX: u32 = 3;
 
@@ -78,30 +81,6 @@ pub struct Header {
     pub start: Position,
     /// The physical database of each logical database number, at the start.
     pub db_map: [u8; DB_COUNT],
-}
-
-/// What is wrong with a checkpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Damage {
-    /// The byte at which the damaged part begins.
-    pub offset: u64,
-    /// What it is.
-    pub what: &'static str,
-}
-
-/// Why a checkpoint cannot be loaded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// The file is damaged.
-    Damaged(Damage),
-    /// A later release wrote it, in this format.
-    Format(u32),
-}
-
-impl From<Damage> for Refusal {
-    fn from(damage: Damage) -> Self {
-        Refusal::Damaged(damage)
-    }
 }
 
 impl Header {
@@ -308,7 +287,7 @@ impl BlockWriter {
 
     /// Whether this value must be appended to the journal first, because the checkpoint will store only its position.
     pub fn needs_home(&self, entry: &EntryRef<'_>) -> bool {
-        needs_home(&self.limits, entry)
+        self.limits.needs_home(entry)
     }
 
     /// Bytes that are not in a block yet.
@@ -361,17 +340,6 @@ fn put_properties(out: &mut Vec<u8>, meta: &Meta) {
     put_varint(out, meta.size.pack(meta.access));
 }
 
-/// As [`BlockWriter::needs_home`].
-pub(crate) fn needs_home(limits: &PieceLimits, entry: &EntryRef<'_>) -> bool {
-    let value_bytes = match entry.stored() {
-        Stored::Boxed(_) if stays_resident(entry) => 0,
-        Stored::Boxed(value) => value.bytes(),
-        Stored::Inline(bytes) => bytes.len(),
-        Stored::Int(_) | Stored::Spilled => 0,
-    };
-    !entry.home().is_known() && value_bytes > INLINE_BYTES_MAX && !limits.apply_to(entry)
-}
-
 fn put_entry(out: &mut Vec<u8>, partition: &Partition, db: u8, entry: &EntryRef<'_>) {
     let meta = entry.meta_to_keep();
     let by_home = meta.home.is_known() && !stays_resident(entry) && !matches!(entry.stored(), Stored::Int(_));
@@ -421,7 +389,7 @@ pub struct Loaded {
     pub lists: Vec<FileList>,
 }
 
-/// Rebuilds `partition`, which must be new, from the bytes of its root. [`crate::key_file::load`] adds the other entries.
+/// Rebuilds `partition`, which must be new, from the bytes of its root. [`crate::checkpoint::load_key_files`] adds the other entries.
 ///
 /// # Errors
 /// The file is damaged, or has an unknown format. Discard `partition` then.

@@ -1,29 +1,33 @@
 //! All partitions of a node, each behind its own lock.
 
+pub(crate) mod candidates;
 pub mod events;
 pub mod key_set;
 pub mod locks;
+mod merges;
 pub mod share;
 pub mod stats;
 pub mod usage;
 
-use crate::eviction::Victims;
+use crate::index::entry::Stored;
+use crate::index::size::Sizes;
 use crate::key_file::KeyStore;
 use crate::partition::Partition;
-use crate::record::names::BlobFileChanges;
+use crate::record::names::{BLOB_COPIES_KEY, BlobFileChanges};
 use crate::shard::events::{Interests, Listener};
 use crate::shard::locks::KeyLocks;
 use crate::shard::share::ShareState;
-use crate::shard::stats::Sizes;
 use crate::shard::usage::Usage;
 use base::slot::{SLOT_COUNT, slot_of};
 use base::{DB_COUNT, DbId, PartitionId, Wait};
+use candidates::Victims;
 use journal::Position;
 use journal::{LONG_WAIT_AFTER, LongWait};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use values::databases::NAMES_DB;
 use values::headroom::Headroom;
 use values::stream::BlockLimits;
 use values::table::BucketHints;
@@ -405,6 +409,17 @@ impl Keyspace {
     #[inline]
     pub fn try_lock(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {
         self.partitions[id.index()].0.try_lock()
+    }
+
+    /// The number of copies of a blob file, if it has been set. 0 means one on every member. Locks a partition.
+    pub fn blob_copies(&self) -> Option<u64> {
+        let partition = self.lock(self.partition_of(BLOB_COPIES_KEY));
+        match partition.index(NAMES_DB).entry(partition.find(NAMES_DB, BLOB_COPIES_KEY)?).stored() {
+            Stored::Int(count) => u64::try_from(count).ok(),
+            Stored::Inline(text) => base::number::parse_i64(text).and_then(|count| u64::try_from(count).ok()),
+            // An integer is never spilled. If it were, 0 would be the safe answer, because it removes no copy.
+            _ => Some(0),
+        }
     }
 }
 

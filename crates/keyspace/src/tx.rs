@@ -67,6 +67,7 @@ mod stream;
 mod string;
 mod taken;
 mod transfer;
+mod usage;
 mod waiting;
 
 pub use abort::{Savepoint, UndoMemory};

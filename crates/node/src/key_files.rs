@@ -136,7 +136,7 @@ impl KeyFileKeeper {
         while begun.elapsed() < TURN_TIME
             && let Some((id, db)) = self.unsearched.pop()
         {
-            let is_excessive = |waste: &Waste| waste.is_excessive(&node.keyspace.lock(id), db);
+            let is_excessive = |waste: &Waste| node.keyspace.lock(id).is_wasteful(db, *waste);
             if let Some(waste) = self.waste_of(node, id, db).filter(is_excessive)
                 && let Err(error) = node.merge_all_key_files(id, db, waste)
             {

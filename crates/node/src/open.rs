@@ -28,7 +28,7 @@ use blobs::Store;
 use env::{Clock, DirLock, Disk, Entropy, LockError, ReadMode};
 use journal::{Journal, Offline, Position, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
-use keyspace::key_file::{self, Cause, HeldFile, KeyStore, OnDamage};
+use keyspace::key_file::{self, Cause, HeldFile, KeyStore, OnDamage, Refusal};
 use keyspace::pieces::PieceLimits;
 use keyspace::replay::finish_restart;
 use keyspace::shard::share::Selection;
@@ -565,7 +565,7 @@ fn load_checkpoint(
     };
     let read = |offset, out: &mut [u8]| file.read_at(offset, out, ReadMode::Wait).map_err(Cause::Io);
     let mut loaded = checkpoint::load_from(read, partition).map_err(|cause| into_open_error(cause, &path))?;
-    let key_files = key_file::load(&mut loaded, store, partition, room_bytes).map_err(unreadable)?;
+    let key_files = checkpoint::load_key_files(&mut loaded, store, partition, room_bytes).map_err(unreadable)?;
     Ok((Some(loaded), key_files))
 }
 
@@ -573,8 +573,8 @@ fn load_checkpoint(
 pub(crate) fn into_open_error(cause: Cause, path: &str) -> OpenError {
     match cause {
         Cause::Io(error) => io_error("read", path, error),
-        Cause::Refused(checkpoint::Refusal::Damaged(damage)) => corrupt(path, damage.offset, damage.what),
-        Cause::Refused(checkpoint::Refusal::Format(format)) => OpenError::Format { file: path.to_owned(), format },
+        Cause::Refused(Refusal::Damaged(damage)) => corrupt(path, damage.offset, damage.what),
+        Cause::Refused(Refusal::Format(format)) => OpenError::Format { file: path.to_owned(), format },
     }
 }
 

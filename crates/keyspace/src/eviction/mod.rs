@@ -14,8 +14,7 @@ mod quota;
 mod rule;
 mod search;
 
+pub use crate::shard::candidates::{Order, Rule, Scope, ShardBytes, Victim};
 pub use keys::Eviction;
-pub use quota::{QuotaEviction, ShardBytes};
-pub use rule::{Order, Rule, Scope};
-pub(crate) use search::Victims;
-pub use search::{Search, SearchEnd, Victim};
+pub use quota::QuotaEviction;
+pub use search::{Search, SearchEnd};

@@ -6,35 +6,14 @@
 //!
 //! Deliberately not here: the limits (`engine::quotas`), and the exchange of the sizes (`ops::quotas`).
 
-use super::{Order, Rule, Scope, Search, SearchEnd};
+use super::{Order, Rule, Scope, Search, SearchEnd, ShardBytes};
 use crate::{Begin, Keyspace, Moment, Needs, Tx};
 use base::DbId;
 use journal::Journal;
-use parking_lot::RwLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The keys that are sampled for one victim.
 const SAMPLE_COUNT: usize = 10;
-
-/// The size of a database in one shard.
-#[derive(Clone, Copy, Debug)]
-pub struct ShardBytes {
-    /// All of it.
-    pub used: u64,
-    /// The part that is known not to be evictable.
-    pub unevictable: u64,
-}
-
-/// The state of one database.
-#[derive(Default)]
-pub(crate) struct QuotaState {
-    others: RwLock<Vec<ShardBytes>>,
-    /// The size and the time at which a search has last found no candidate.
-    exhausted_bytes: AtomicU64,
-    exhausted_seconds: AtomicU64,
-    /// The lowest size that was seen since then.
-    unevictable_bytes: AtomicU64,
-}
 
 /// The result of [`Keyspace::evict_for_quota`].
 #[derive(Clone, Copy, Debug)]

@@ -2,10 +2,11 @@
 //!
 //! Invariant: the score of a key does not fall while it is left alone. So a pool can compare samples of different ages.
 
+use super::{Order, Rule, Scope};
 use crate::index::access::AccessClock;
 use crate::index::entry::{EntryRef, Stored};
 use crate::partition::Partition;
-use base::{DB_COUNT, DbId};
+use base::DB_COUNT;
 use values::databases::{BODIES_DB, CATALOG_DB, LIBRARY_DB, TOPOLOGY_KEY};
 use values::table::{POINT_END, mixed};
 use values::value::Kind;
@@ -17,39 +18,6 @@ const SPILL_SEEN_FACTOR: usize = 4;
 const SPARSE_DIVISOR: usize = 4;
 /// Skipping so many deadlines takes about as long as reading the keys of one sample.
 const DEADLINES_PER_SAMPLE: usize = 4096;
-
-/// The keys among which victims are chosen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
-    /// The values in memory. That includes job bodies, annotations, blob names and transfers, which are never evicted.
-    Values,
-    /// The keys of all databases.
-    Keys,
-    /// Those that expire.
-    ExpiringKeys,
-    /// The keys of one database.
-    Database(DbId),
-}
-
-/// Which candidate goes first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
-    /// The least recently used one, or under an LFU policy the least frequently used one.
-    LeastUsed,
-    /// The one that expires next.
-    Expiry,
-    /// Any.
-    Random,
-}
-
-/// What a search looks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rule {
-    /// The candidates.
-    pub scope: Scope,
-    /// Their order.
-    pub order: Order,
-}
 
 /// The keys that a sample has read, and the candidates among them.
 #[derive(Default)]

@@ -12,111 +12,27 @@
 //!
 //! Deliberately not here: `maxmemory` (`node::memory`), and the hands that move pages and unchanged keys out of memory.
 
-use super::quota;
-use super::rule::{Rule, Sample};
+use super::rule::Sample;
 use crate::index::access::AccessClock;
 use crate::index::entry::EntryRef;
 use crate::partition::Partition;
 use crate::shard::Keyspace;
+use crate::shard::candidates::{POOL_COUNT_MAX, Pool, Rule, Source, Victim};
 use crate::tx::Tx;
-use base::{DB_COUNT, PartitionId};
-use parking_lot::{Mutex, MutexGuard};
+use base::PartitionId;
+use parking_lot::MutexGuard;
 use values::hasher::hash_bytes;
 use values::table::mixed;
 
-/// The candidates that a pool keeps. While it has less than half of them, a search samples more.
-const POOL_COUNT_MAX: usize = 64;
 /// The pools that are kept between searches. Each rule needs one for each thread that searches at the same time.
 const IDLE_POOLS_MAX: usize = 64;
 /// A census is repeated after one in so many candidates has become a victim, and after so many victims at the latest.
 const CENSUS_DIVISOR: usize = 16;
 const VICTIMS_PER_CENSUS_MAX: usize = 1024;
-/// A sample without a candidate divides the weight of its table by this, until the next census.
-const MISS_DIVISOR: usize = 8;
 /// Most victims under one lock.
 const VICTIMS_PER_LOCK: usize = 16;
 /// A search ends after so many victims in a row could not be removed. A whole pool can be out of date.
 const FRUITLESS_COUNT_MAX: usize = 2 * POOL_COUNT_MAX;
-
-/// A key that a search has chosen. It has only the hash, because a name can be very long.
-#[derive(Clone, Copy, Debug)]
-pub struct Victim {
-    partition: PartitionId,
-    /// Its physical database.
-    pub db: u8,
-    hash: u64,
-    score: u64,
-    /// About what its removal frees.
-    bytes: u64,
-}
-
-impl Victim {
-    fn identity(&self) -> (PartitionId, u8, u64) {
-        (self.partition, self.db, self.hash)
-    }
-}
-
-/// What a keyspace remembers between searches.
-#[derive(Default)]
-pub(crate) struct Victims {
-    pools: Mutex<Vec<(Rule, Pool)>>,
-    pub(crate) quotas: [quota::QuotaState; DB_COUNT],
-}
-
-/// A table with candidates.
-struct Source {
-    partition: PartitionId,
-    db: u8,
-    /// The sum of the weights up to and including its own.
-    weight_end: usize,
-}
-
-#[derive(Default)]
-struct Pool {
-    /// The best one is last.
-    candidates: Vec<Victim>,
-    sources: Vec<Source>,
-    /// The time of the census, and the candidates that it has counted.
-    census_seconds: u64,
-    census_count: usize,
-    /// The victims until the next census.
-    left_count: usize,
-    /// Whether the samples since the census have found nothing in any table.
-    is_exhausted: bool,
-}
-
-impl Pool {
-    fn admits(&self, score: u64) -> bool {
-        self.candidates.len() < POOL_COUNT_MAX || self.candidates[0].score < score
-    }
-
-    fn add(&mut self, victim: Victim) {
-        self.candidates.retain(|other| other.hash != victim.hash || other.db != victim.db);
-        if self.candidates.len() == POOL_COUNT_MAX {
-            self.candidates.remove(0);
-        }
-        let index = self.candidates.partition_point(|other| other.score < victim.score);
-        self.candidates.insert(index, victim);
-    }
-
-    /// The sum of the weights of the first `count` sources.
-    fn weight_of_first(&self, count: usize) -> usize {
-        self.sources[..count].last().map_or(0, |source| source.weight_end)
-    }
-
-    /// The index of a random source, unless all have lost their weight.
-    fn draw(&self, random: u64) -> Option<usize> {
-        let point = (random as usize).checked_rem(self.weight_of_first(self.sources.len()))?;
-        Some(self.sources.partition_point(|source| source.weight_end <= point))
-    }
-
-    fn note_miss(&mut self, index: usize) {
-        let weight = self.sources[index].weight_end - self.weight_of_first(index);
-        for source in &mut self.sources[index..] {
-            source.weight_end -= weight - weight / MISS_DIVISOR;
-        }
-    }
-}
 
 /// Why a search has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -31,6 +31,28 @@ pub(crate) fn table_bytes(key_count: usize, deadline_count: usize) -> usize {
     values::table::typical_bytes(key_count) + deadline_count * DEADLINE_BYTES
 }
 
+/// The size of keys, values and tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sizes {
+    /// What is in memory.
+    pub used_bytes: usize,
+    /// The sizes of all keys, in memory or not. The bodies of blobs belong on disk, and count only while they are in memory.
+    pub data_bytes: usize,
+    /// The part of `used_bytes` that the filters and indexes of key files take.
+    pub summary_bytes: usize,
+    /// The keys that are only in key files, and about the memory that they would take with their small values.
+    pub cold_count: usize,
+    /// See `cold_count`.
+    pub cold_bytes: usize,
+}
+
+/// Bytes that an entry occupies in the segment of its home: the value, the key, and the record overhead.
+#[inline]
+pub(crate) fn home_bytes(entry: &Entry) -> u64 {
+    const FRAME_BYTES: u64 = 56;
+    FRAME_BYTES + entry.text_bytes() as u64
+}
+
 /// The size of a boxed value after its last write, or none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeptSize(pub(crate) u16);

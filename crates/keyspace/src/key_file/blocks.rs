@@ -15,12 +15,10 @@
 //! one block. The data is an LZ4 block if it is shorter than the body, and otherwise the body itself and any padding. A block's crc is CRC-32C of
 //! the file's ID, the block's offset, its lengths and its data. So it holds only at its own place.
 
-use crate::checkpoint::{Damage, Refusal};
+use super::error::{Cause, Refusal, damaged};
 use base::checksum::{crc32c, crc32c_of};
 use env::{File, ReadMode};
 use std::borrow::Cow;
-use std::io;
-use values::error::ReadError;
 
 const MAGIC: [u8; 8] = *b"LARDERKF";
 const FORMAT: u32 = 2;
@@ -30,66 +28,6 @@ pub(super) const BLOCK_HEAD_BYTES: usize = 12;
 pub(super) const BUFFER_BYTES: usize = 64 << 10;
 /// LZ4 expands its data by less than this factor.
 const EXPANSION_MAX: usize = 256;
-
-/// Why a key file cannot be read.
-#[derive(Debug)]
-pub struct FileError {
-    /// The file.
-    pub path: String,
-    /// What has happened.
-    pub cause: Cause,
-}
-
-/// Why a file of a checkpoint cannot be read.
-#[derive(Debug)]
-pub enum Cause {
-    /// A system call failed.
-    Io(io::Error),
-    /// Its content is damaged or unknown.
-    Refused(Refusal),
-}
-
-impl From<Refusal> for Cause {
-    fn from(refusal: Refusal) -> Cause {
-        Cause::Refused(refusal)
-    }
-}
-
-impl std::fmt::Display for Cause {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Cause::Io(error) => error.fmt(f),
-            Cause::Refused(Refusal::Damaged(Damage { offset, what })) => write!(f, "damaged at byte {offset}: {what}"),
-            Cause::Refused(Refusal::Format(format)) => write!(f, "it has the unknown format {format}"),
-        }
-    }
-}
-
-impl FileError {
-    /// Whether a read with `ReadMode::NoWait` has missed the page cache.
-    pub fn would_block(&self) -> bool {
-        matches!(&self.cause, Cause::Io(error) if error.kind() == io::ErrorKind::WouldBlock)
-    }
-
-    /// Whether the read may succeed later.
-    pub fn is_temporary(&self) -> bool {
-        self.would_block() || matches!(&self.cause, Cause::Io(error) if env::is_out_of_descriptors(error))
-    }
-}
-
-impl From<FileError> for ReadError {
-    fn from(FileError { path, cause }: FileError) -> ReadError {
-        let source = match cause {
-            Cause::Io(error) => error,
-            refused @ Cause::Refused(_) => io::Error::new(io::ErrorKind::InvalidData, refused.to_string()),
-        };
-        ReadError::Journal(journal::Error::Io { op: "read", file: path, source })
-    }
-}
-
-pub(super) fn damaged(offset: u64, what: &'static str) -> Cause {
-    Cause::Refused(Damage { offset, what }.into())
-}
 
 fn block_crc(id: u64, offset: u64, lengths: &[u8], data: &[u8]) -> u32 {
     crc32c_of(&[&id.to_le_bytes(), &offset.to_le_bytes(), lengths, data])

@@ -5,8 +5,9 @@
 //! ```
 //! Deliberately not here: which file decides (`partition/cold.rs`).
 
-use super::blocks::{BLOCK_HEAD_BYTES, Cause, FileError, body_of, damaged, read_exactly};
+use super::blocks::{BLOCK_HEAD_BYTES, body_of, read_exactly};
 use super::entry::{FiledEntry, key_of};
+use super::error::{Cause, FileError, damaged};
 use super::filter::Filter;
 use super::salvage::intact;
 use super::{HeldFile, NEVER, rank_of};
@@ -40,7 +41,7 @@ pub struct KeyFile {
     summary_bytes: AtomicUsize,
     /// The earliest deadline that [`KeyFile::take_due`] has not passed.
     due_ms: AtomicI64,
-    pub(super) is_merging: AtomicBool,
+    pub(crate) is_merging: AtomicBool,
 }
 
 struct Group {

@@ -1,4 +1,4 @@
-//! What a root says about the key files of one database, and how a restart uses that.
+//! What a root says about the key files of one database.
 //!
 //! ```text
 //! list     seed:u64 fingerprint:u64 newest_version:varint totals count:varint file*
@@ -8,19 +8,18 @@
 //! ```
 //! The *extension* before a list begins with `counted_bytes:varint`. Earlier releases ignore it, and leave it empty.
 //!
-//! With the totals, a database can serve before any of its files is read. Small files are loaded at once.
+//! With the totals, a database can serve before any of its files is read.
 
-use super::blocks::{BLOCK_HEAD_BYTES, FileError, body_of, damaged, read_exactly, read_header, verify};
+use super::blocks::{BLOCK_HEAD_BYTES, body_of, read_exactly, read_header, verify};
+use super::error::{FileError, damaged};
 use super::salvage::{OnDamage, intact, salvage};
 use super::{HeldFile, KeyFile, KeyStore, Listed, Merge, NEVER, can_be_cold};
-use crate::checkpoint::{self, Loaded};
 use crate::index::Copies;
 use crate::index::entry::{Entry, Stored};
-use crate::index::size::table_bytes;
-use crate::partition::{Mark, Partition, home_bytes};
+use crate::index::size::{home_bytes, table_bytes};
 use base::codec::put_varint;
 use base::number::format_i64;
-use base::{Reader, Truncated, Version};
+use base::{PartitionId, Reader, Truncated, Version};
 use env::{File, ReadMode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,10 +27,8 @@ use values::effect::{put_expires, read_expires};
 use values::hasher::{Keyed, keyed};
 use values::live::LiveBytes;
 
-/// A start loads a database of a partition at once if its files have at most this size, and if it fits.
-const PROMPT_BYTES_MAX: u64 = 1 << 20;
 /// About the memory of a short key whose value is spilled.
-const ENTRY_BYTES_TYPICAL: u64 = 56;
+pub(crate) const ENTRY_BYTES_TYPICAL: u64 = 56;
 
 /// The sums over some entries. They do not depend on whether an entry is read from memory or from a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,6 +100,16 @@ impl Totals {
         if self.lacks_sizes { self.bytes } else { self.counted_bytes }
     }
 
+    /// Reads the sizes from `files`, if an earlier release has left them out. Damage fails only the commands that meet it.
+    pub(crate) fn complete_sizes(&mut self, order: &Keyed, files: &[Arc<KeyFile>]) {
+        if self.lacks_sizes
+            && let Ok(counted_bytes) = count_all(order, files)
+        {
+            self.counted_bytes = counted_bytes;
+            self.lacks_sizes = false;
+        }
+    }
+
     pub(crate) fn deadline_count(&self) -> usize {
         (self.expiring_count + self.fields_count) as usize
     }
@@ -155,6 +162,13 @@ pub struct FileList {
     pub files: Vec<Listed>,
 }
 
+/// The files of a list that can be used, or what a salvage has left of them.
+pub(crate) struct Checked {
+    pub files: Vec<Arc<KeyFile>>,
+    pub totals: Totals,
+    pub order: Keyed,
+}
+
 impl FileList {
     pub(crate) fn new(db: u8, newest: Version, totals: Totals) -> FileList {
         FileList { db, seed: keyed().seed, fingerprint: keyed().fingerprint(), newest, totals, files: Vec::new() }
@@ -197,6 +211,40 @@ impl FileList {
             Ok(FileList { db, seed, fingerprint, newest, totals, files })
         }
     }
+
+    /// Whether the files are sorted by the hash of this process.
+    pub(crate) fn is_searchable(&self) -> bool {
+        self.seed == keyed().seed
+    }
+
+    /// Keeps the files from being removed. Reads nothing.
+    pub(crate) fn hold(&self, store: &Arc<KeyStore>, partition: PartitionId) -> Vec<Arc<KeyFile>> {
+        self.files.iter().map(|listed| KeyFile::new(store.name(partition, listed.id).hold(*listed, true))).collect()
+    }
+
+    /// Checks that `files` are the listed ones, and handles damage as [`KeyStore::on_damage`] says. Returns `None` if no key is left.
+    pub(crate) fn check(&self, store: &KeyStore, mut files: Vec<Arc<KeyFile>>) -> Result<Option<Checked>, FileError> {
+        let mut totals = self.totals.clone();
+        let on_damage =
+            if self.is_searchable() && can_be_cold(self.db) { *store.on_damage.lock() } else { OnDamage::Refuse };
+        let check = |also: fn(&dyn File) -> Result<(), super::Cause>| {
+            let check = |held: &HeldFile| identify(held).and_then(|()| also(held)).map_err(|cause| held.failed(cause));
+            files.iter().try_for_each(|file| check(&file.held))
+        };
+        if on_damage == OnDamage::Refuse {
+            check(|_| Ok(()))?;
+        } else if intact(check(verify))?.is_none() {
+            let left = if on_damage == OnDamage::Salvage { salvage(&files)? } else { Default::default() };
+            store.counters.discarded.fetch_add(totals.key_count.saturating_sub(left.1.key_count), Relaxed);
+            let (Some(file), left) = left else { return Ok(None) };
+            (files, totals) = (vec![file], left);
+        }
+        let order = Keyed::new(self.seed);
+        if order.fingerprint() != self.fingerprint {
+            return Err(files[0].held.failed(damaged(0, "it was sorted on a processor with another byte order")));
+        }
+        Ok(Some(Checked { files, totals, order }))
+    }
 }
 
 /// Checks that a file is the one that the root lists.
@@ -211,67 +259,6 @@ fn identify(held: &HeldFile) -> Result<(), super::Cause> {
     }
     let offset = bytes - BLOCK_HEAD_BYTES as u64;
     body_of(held.listed.id, offset, &read_exactly(&*file, offset, BLOCK_HEAD_BYTES, ReadMode::Wait)?).map(drop)
-}
-
-/// Gives `partition`, which has just been loaded from `root`, its key files. Returns all that the root lists.
-///
-/// The keys stay cold, unless they are few and fit in `room_bytes`. Files that another seed has sorted are loaded in any case.
-///
-/// # Errors
-/// A file is missing, damaged or of a later release; but see [`KeyStore::on_damage`]. Discard `partition` then.
-pub fn load(
-    root: &mut Loaded,
-    store: &Arc<KeyStore>,
-    partition: &mut Partition,
-    mut room_bytes: u64,
-) -> Result<Vec<Arc<HeldFile>>, FileError> {
-    let (id, mut all) = (partition.id(), Vec::new());
-    for list in &root.lists {
-        let hold = |listed: &Listed| store.name(id, listed.id).hold(*listed, true);
-        let mut files: Vec<Arc<KeyFile>> = list.files.iter().map(hold).map(KeyFile::new).collect();
-        all.extend(files.iter().map(|file| Arc::clone(&file.held)));
-        if partition.loaded_dbs >> list.db & 1 == 0 || files.is_empty() {
-            continue;
-        }
-        let (mut totals, is_searchable) = (list.totals.clone(), list.seed == keyed().seed);
-        let on_damage = if is_searchable && can_be_cold(list.db) { *store.on_damage.lock() } else { OnDamage::Refuse };
-        let check = |also: fn(&dyn File) -> Result<(), super::Cause>| {
-            let check = |held: &HeldFile| identify(held).and_then(|()| also(held)).map_err(|cause| held.failed(cause));
-            files.iter().try_for_each(|file| check(&file.held))
-        };
-        if on_damage == OnDamage::Refuse {
-            check(|_| Ok(()))?;
-        } else if intact(check(verify))?.is_none() {
-            let left = if on_damage == OnDamage::Salvage { salvage(&files)? } else { Default::default() };
-            store.counters.discarded.fetch_add(totals.key_count.saturating_sub(left.1.key_count), Relaxed);
-            let (Some(file), left) = left else { continue };
-            (files, totals) = (vec![file], left);
-        }
-        let order = Keyed::new(list.seed);
-        if order.fingerprint() != list.fingerprint {
-            return Err(files[0].held.failed(damaged(0, "it was sorted on a processor with another byte order")));
-        }
-        let bytes: u64 = list.files.iter().map(|file| file.bytes).sum();
-        let is_prompt = bytes <= PROMPT_BYTES_MAX && totals.loaded_bytes() < room_bytes;
-        let root_keys = partition.resident_keys(list.db);
-        let is_cold = is_searchable && can_be_cold(list.db) && !is_prompt;
-        if !is_cold {
-            room_bytes = room_bytes.saturating_sub(totals.loaded_bytes());
-            partition.reserve(list.db, totals.key_count as usize, usize::MAX);
-            root.entry_count += load_all(&order, &files, list.db, partition)?;
-            partition.pager.headroom().take((totals.key_count * ENTRY_BYTES_TYPICAL) as usize);
-        } else if totals.lacks_sizes {
-            // Damage fails only the commands that meet it.
-            if let Ok(counted_bytes) = count_all(&order, &files) {
-                totals = Totals { counted_bytes, lacks_sizes: false, ..totals };
-            }
-        }
-        if is_searchable {
-            let cold = if is_cold { totals } else { Totals::default() };
-            partition.adopt_key_files(list, files.into(), Mark::of(&root.header), cold, &root_keys);
-        }
-    }
-    Ok(all)
 }
 
 /// Adds up the sizes of the entries of `files`.
@@ -289,21 +276,4 @@ fn count_all(order: &Keyed, files: &[Arc<KeyFile>]) -> Result<u64, FileError> {
         file.release();
     }
     Ok(bytes)
-}
-
-/// Adds the entries of `files` to the index. Returns their number.
-fn load_all(order: &Keyed, files: &[Arc<KeyFile>], db: u8, partition: &mut Partition) -> Result<u64, FileError> {
-    let (mut merge, mut count) = (Merge::of_all(order, files)?, 0);
-    while let Some(merged) = merge.next_entry()? {
-        if let Some(entry) = merged.entry()? {
-            let payload = entry.payload().map_err(|_| merged.malformed())?;
-            let deadline = entry.fields.filter(|_| entry.meta.home.is_known());
-            checkpoint::restore(partition, db, entry.key, payload, &entry.meta, deadline);
-            count += 1;
-        }
-    }
-    for file in files {
-        file.release();
-    }
-    Ok(count)
 }

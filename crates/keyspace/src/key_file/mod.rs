@@ -25,6 +25,7 @@
 
 mod blocks;
 pub(crate) mod entry;
+mod error;
 mod file;
 mod filter;
 mod list;
@@ -36,12 +37,14 @@ mod tests;
 mod waste;
 mod writer;
 
-pub use blocks::{Cause, FileError, seed_of, verify};
+pub use blocks::{seed_of, verify};
+pub use error::{Cause, Damage, FileError, Refusal};
 pub(crate) use file::Files;
 pub use file::{KeyFile, set_open_count_max};
-pub use list::{FileList, Totals, load};
-pub(crate) use merge::Merge;
+pub(crate) use list::{Checked, ENTRY_BYTES_TYPICAL};
+pub use list::{FileList, Totals};
 pub use merge::MergeError;
+pub(crate) use merge::{Merge, due_merge, is_unfit, write_merged};
 pub use salvage::OnDamage;
 pub use store::{Counters, DIR, HeldFile, KeyStore, Listed, partition_of, path};
 pub use waste::Waste;
@@ -52,6 +55,10 @@ use values::databases::annotated_db;
 
 /// Later than every deadline.
 pub(crate) const NEVER: TimeMs = TimeMs(i64::MAX);
+
+/// Values up to this size are copied from memory into the checkpoint. Larger ones get a home in the journal first,
+/// unless they are written in pieces.
+pub const INLINE_BYTES_MAX: usize = 4 << 10;
 
 /// The position of a key with this hash in a file. Keys with the same rank are sorted by their bytes.
 #[inline]

@@ -2,7 +2,7 @@
 //!
 //! A damaged block may have had a newer entry or a marker for any key in its range. So that range is dropped from all older files, too.
 
-use super::blocks::{Cause, FileError};
+use super::error::{Cause, FileError};
 use super::{KeyFile, Merge, Totals, Writer};
 use crate::index::Copies;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ pub enum OnDamage {
 /// Turns damage into `None`.
 pub(super) fn intact<T>(read: Result<T, FileError>) -> Result<Option<T>, FileError> {
     match read {
-        Err(FileError { cause: Cause::Refused(crate::checkpoint::Refusal::Damaged(_)), .. }) => Ok(None),
+        Err(FileError { cause: Cause::Refused(super::Refusal::Damaged(_)), .. }) => Ok(None),
         read => read.map(Some),
     }
 }

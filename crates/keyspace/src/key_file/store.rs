@@ -5,7 +5,7 @@
 //! Invariant: no name is used twice, so a backup can share a file with an earlier one.
 
 use super::OnDamage;
-use super::blocks::{Cause, FileError};
+use super::error::{Cause, FileError};
 use base::{PartitionId, TimeMs};
 use env::{Disk, File, ReadMode};
 use parking_lot::{Mutex, MutexGuard};
@@ -98,7 +98,7 @@ pub struct HeldFile {
     pub(super) name: Name,
     /// What a root knows about it.
     pub listed: Listed,
-    pub(super) is_synced: AtomicBool,
+    pub(crate) is_synced: AtomicBool,
 }
 
 impl KeyStore {
@@ -264,7 +264,7 @@ impl HeldFile {
     pub fn failed(&self, cause: Cause) -> FileError {
         let cause = match cause {
             Cause::Io(error) if error.kind() == io::ErrorKind::NotFound => {
-                super::blocks::damaged(0, "the file is missing")
+                super::error::damaged(0, "the file is missing")
             }
             cause => cause,
         };

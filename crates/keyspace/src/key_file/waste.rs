@@ -8,7 +8,6 @@
 
 use super::writer::BLOCK_BYTES;
 use super::{FileError, KeyFile, Merge};
-use crate::partition::Partition;
 use std::sync::Arc;
 use values::hasher::{hash_bytes, keyed};
 
@@ -21,7 +20,7 @@ pub struct Waste {
     /// What a merge would write.
     pub live_bytes: u64,
     /// Replaced and deleted entries, and markers.
-    dead_bytes: u64,
+    pub(crate) dead_bytes: u64,
 }
 
 impl Waste {
@@ -46,13 +45,6 @@ impl Waste {
         let freed_bytes = sample_bytes.saturating_sub(written_bytes(sample(&files)?, Markers::Dropped)?);
         let dead_bytes = (u128::from(file_bytes) * u128::from(freed_bytes) / u128::from(sample_bytes.max(1))) as u64;
         Ok(Waste { live_bytes: file_bytes - dead_bytes, dead_bytes })
-    }
-
-    /// Whether it justifies a merge of `db`. Without cold keys, that takes a third of the bytes, as
-    /// [for entries](Partition::would_be_wasteful).
-    pub fn is_excessive(self, partition: &Partition, db: u8) -> bool {
-        let divisor = if partition.has_cold_keys(db) { partition.dead_divisor() } else { 2 };
-        self.live_bytes / divisor < self.dead_bytes
     }
 }
 

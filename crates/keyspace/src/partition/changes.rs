@@ -12,7 +12,6 @@
 //! - `cold` has the totals of the keys that the files have, and that are neither in the index nor noted.
 
 use super::{Db, Partition, SavedAccess};
-use crate::checkpoint::Header;
 use crate::index::Index;
 use crate::index::entry::{Entry, Meta, Payload};
 use crate::index::size::KeptSize;
@@ -38,10 +37,6 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
-    pub fn of(header: &Header) -> Mark {
-        Mark { version: header.start_version, start: header.start }
-    }
-
     /// Whether the entry was written or moved since.
     #[inline]
     pub fn precedes(self, entry: &Entry) -> bool {

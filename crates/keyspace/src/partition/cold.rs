@@ -11,12 +11,11 @@
 
 use super::changes::{Filed, Note};
 use super::{Db, Expiring, Partition, fields_deadline, home_bytes};
-use crate::checkpoint::INLINE_BYTES_MAX;
 use crate::index::access::AccessClock;
 use crate::index::entry::{EntryRef, Stored};
 use crate::index::{Copies, Purpose};
 use crate::key_file::entry::{FiledEntry, due_of};
-use crate::key_file::{FileError, KeyFile, NEVER, Totals};
+use crate::key_file::{FileError, INLINE_BYTES_MAX, KeyFile, NEVER, Totals};
 use base::{TimeMs, Truncated, Version};
 use env::ReadMode;
 use std::ops::ControlFlow;

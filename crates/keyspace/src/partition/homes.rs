@@ -13,9 +13,9 @@
 
 use super::string::shared_payload;
 use super::{Db, Expiring, Partition, fields_deadline};
-use crate::checkpoint::INLINE_BYTES_MAX;
 use crate::index::entry::{Entry, Payload, Stored};
-use crate::index::size::KeptSize;
+use crate::index::size::{KeptSize, home_bytes};
+use crate::key_file::INLINE_BYTES_MAX;
 use crate::record::batch::{Image, home_in};
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
 use journal::{Journal, RecordHead, RecordKind, Reserve};
@@ -27,13 +27,6 @@ use values::home::Home;
 use values::limits::SHARED_BYTES_MIN;
 use values::table::Place;
 use values::value::{Kind, Value};
-
-/// Bytes that an entry occupies in the segment of its home: the value, the key, and the record overhead.
-#[inline]
-pub(crate) fn home_bytes(entry: &Entry) -> u64 {
-    const FRAME_BYTES: u64 = 56;
-    FRAME_BYTES + entry.text_bytes() as u64
-}
 
 impl Db {
     /// The value has changed in place, so its home is out of date.

@@ -13,10 +13,10 @@
 
 use super::changes::{Filed, Mark, Note, Progress};
 use super::{Db, Partition};
-use crate::checkpoint::{BlockWriter, INLINE_BYTES_MAX, needs_home};
+use crate::checkpoint::BlockWriter;
 use crate::index::entry::{EntryRef, Stored};
 use crate::key_file::entry::{due_of, put_entry, put_marker};
-use crate::key_file::{FileList, KeyFile, KeyStore, NEVER, Totals, Writer, rank_of};
+use crate::key_file::{FileList, INLINE_BYTES_MAX, KeyFile, KeyStore, NEVER, Totals, Writer, rank_of};
 use crate::pieces::{PieceLimits, stays_resident};
 use base::{PartitionId, TimeMs, Version};
 use std::io;
@@ -197,7 +197,7 @@ impl Pass {
 
     fn add_entry(&mut self, partition: &mut Partition, place: Place, notes: bool) {
         let (db, entry) = (self.db, partition.index(self.db).entry(place));
-        if needs_home(&self.pieces, &entry)
+        if self.pieces.needs_home(&entry)
             && let Some(journal) = partition.pager.writable_journal().cloned()
         {
             let version = if self.is_checkpoint { entry.version() } else { Version(0) };

@@ -5,11 +5,15 @@
 
 use super::*;
 use crate::checkpoint::{self, BlockWriter, Header};
-use base::DB_COUNT;
+use crate::key_file::Refusal;
+use crate::partition::Stamp;
+use base::{DB_COUNT, PartitionId, Reader, TimeMs};
 use journal::Position;
 use sim::Random;
-use values::effect::{put_delete, put_expire, put_hash_delete, put_hash_expire, put_hash_set, put_image};
-use values::effect::{put_set_add, put_set_remove, queue as queue_effects, sorted_set as scored_effects};
+use values::effect::{
+    Effect, put_delete, put_expire, put_hash_delete, put_hash_expire, put_hash_set, put_image, put_set_add,
+    put_set_remove, queue as queue_effects, sorted_set as scored_effects,
+};
 use values::queue::{Failure, JobNumber, JobOptions, JobState, NewJob, Outcome, Repeat, Settings};
 use values::stream::Progress;
 
@@ -330,7 +334,7 @@ fn write(live: &mut Live, kind: Kind, limits: PieceLimits) -> (Vec<u8>, Seen) {
     (out, seen)
 }
 
-fn load(file: &[u8]) -> Result<Partition, checkpoint::Refusal> {
+fn load(file: &[u8]) -> Result<Partition, Refusal> {
     let mut partition = Partition::new(PartitionId(0));
     checkpoint::load(file, &mut partition)?;
     Ok(partition)
@@ -524,6 +528,6 @@ fn the_format_before_pieces_is_read_and_one_to_come_is_not() {
     assert_eq!(Live::dump(&loads_as(1).expect("it is read")), Live::dump(&live.partition));
     assert!(loads_as(2).is_ok());
     for format in [0, 3] {
-        assert_eq!(loads_as(format).err(), Some(checkpoint::Refusal::Format(format)));
+        assert_eq!(loads_as(format).err(), Some(Refusal::Format(format)));
     }
 }

@@ -19,8 +19,6 @@
 //!
 //! Deliberately not here: the content of properties and records (`commands/src/blobs`).
 
-use crate::index::entry::Stored;
-use crate::{Keyspace, NAMES_DB};
 use base::BlobFileId;
 
 /// Longest name of a bucket.
@@ -32,19 +30,6 @@ pub const RECORD_BYTES_MAX: usize = 12 << 10;
 
 /// The key with the number of copies of a blob file. Its partition is that of the text in braces.
 pub const BLOB_COPIES_KEY: &[u8] = b"{PLACEMENT}s";
-
-impl Keyspace {
-    /// The number of copies of a blob file, if it has been set. 0 means one on every member. Locks a partition.
-    pub fn blob_copies(&self) -> Option<u64> {
-        let partition = self.lock(self.partition_of(BLOB_COPIES_KEY));
-        match partition.index(NAMES_DB).entry(partition.find(NAMES_DB, BLOB_COPIES_KEY)?).stored() {
-            Stored::Int(count) => u64::try_from(count).ok(),
-            Stored::Inline(text) => base::number::parse_i64(text).and_then(|count| u64::try_from(count).ok()),
-            // An integer is never spilled. If it were, 0 would be the safe answer, because it removes no copy.
-            _ => Some(0),
-        }
-    }
-}
 
 /// The blob files that a batch has made referenced or unreferenced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,27 +1,11 @@
 //! Statistics of keys and bytes over all partitions, for INFO, MEMORY STATS and metrics.
 //!
-//! A command counts through its transaction ([`Tx::stats`]), which has partitions locked already. All other callers
+//! A command counts through its transaction ([`Tx::stats`](crate::Tx::stats)), which has partitions locked already. All other callers
 //! use [`Keyspace::stats`].
 
 use crate::Keyspace;
 use crate::partition::{ExpiredCounts, Partition};
-use crate::tx::Tx;
 use base::{DB_COUNT, DbId, TimeMs, Version};
-
-/// The size of keys, values and tables.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sizes {
-    /// What is in memory.
-    pub used_bytes: usize,
-    /// The [sizes](crate::index::size) of all keys, in memory or not. The bodies of blobs belong on disk, and count only while they are in memory.
-    pub data_bytes: usize,
-    /// The part of `used_bytes` that the filters and indexes of key files take.
-    pub summary_bytes: usize,
-    /// The keys that are only in key files, and about the memory that they would take with their small values.
-    pub cold_count: usize,
-    /// See `cold_count`.
-    pub cold_bytes: usize,
-}
 
 /// Keys of one database. Expired keys are not counted, even if they are not removed yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -110,17 +94,6 @@ impl Keyspace {
     pub fn stats(&self, now: TimeMs) -> KeyspaceStats {
         let mut stats = KeyspaceStats::default();
         self.ids().for_each(|id| stats.add(&self.lock(id), now));
-        stats
-    }
-}
-
-impl Tx<'_> {
-    /// Counts everything, including the changes of this transaction. All partitions must be locked, or none
-    /// (`Scope::Each`). The reply does not wait until what was counted is durable.
-    pub fn stats(&self) -> KeyspaceStats {
-        let Some(partitions) = self.all_locked() else { return self.keyspace().stats(self.now()) };
-        let mut stats = KeyspaceStats::default();
-        partitions.for_each(|partition| stats.add(partition, self.now()));
         stats
     }
 }
