@@ -10,8 +10,8 @@ use base::{DB_COUNT, PartitionId};
 use journal::Position;
 use keyspace::Partition;
 use keyspace::checkpoint::{self, BlockWriter, Header};
+use keyspace::database::PieceLimits;
 use keyspace::index::entry::Stored;
-use keyspace::pieces::PieceLimits;
 use libfuzzer_sys::fuzz_target;
 
 const PARTITION: PartitionId = PartitionId(3);

@@ -12,7 +12,7 @@ use journal::{
     HEAD_BYTES, HEADER_BYTES, Journal, Options, Position, Record, SEGMENT_BYTES_MIN, SegmentId, SyncMode, record_bytes,
     repair, segment_path,
 };
-use keyspace::partition::Stamp;
+use keyspace::database::Stamp;
 use keyspace::record::batch::{Batch, batches};
 use keyspace::{Home, Partition, Spilled};
 use libfuzzer_sys::fuzz_target;

@@ -22,7 +22,7 @@ pub fn options(settings: &Settings, memory: MemoryLimit) -> Options {
         sync: settings.sync(),
         memory,
         checkpoint_bytes: CHECKPOINT_BYTES,
-        pieces: keyspace::pieces::PieceLimits::STANDARD,
+        pieces: keyspace::database::PieceLimits::STANDARD,
         fatal: Box::new(stop_for),
     }
 }

@@ -27,7 +27,7 @@ use crate::session::Session;
 use base::number::{parse_f64, parse_i64};
 use base::{DbId, TimeMs};
 use journal::Position;
-use keyspace::partition::has_expired;
+use keyspace::database::has_expired;
 use keyspace::partition::waiting::{Offer, Ready, WakeWhen};
 use keyspace::shard::key_set::KeySet;
 use keyspace::shard::locks::Mode;

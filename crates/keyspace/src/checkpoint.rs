@@ -29,14 +29,16 @@
 
 mod assembly;
 mod key_files;
+#[cfg(test)]
+mod pieces_tests;
 
 pub use key_files::load_key_files;
 
+use crate::database::{Database, Piece, PieceLimits, Root, stays_resident};
 use crate::index::entry::{EntryRef, Meta, Payload, Stored};
 use crate::index::size::KeptSize;
 use crate::key_file::{Damage, FileList, Refusal};
 use crate::partition::Partition;
-use crate::pieces::{Piece, PieceLimits, stays_resident};
 use assembly::Assembly;
 use base::checksum::crc32c;
 use base::codec::{put_bytes, put_varint};
@@ -188,17 +190,7 @@ impl BlockWriter {
     /// One bucket chain: about six entries, whose values are copied up to [`INLINE_BYTES_MAX`] each. If the journal is
     /// full, larger values have no home and are copied too, up to the threshold for pieces.
     pub fn add_bucket(&mut self, partition: &Partition, db: u8, cursor: u64) -> u64 {
-        partition.index(db).scan(cursor, |entry| self.add_entry(partition, db, &entry))
-    }
-
-    pub(crate) fn add_entry(&mut self, partition: &Partition, db: u8, entry: &EntryRef<'_>) {
-        if self.limits.apply_to(entry) {
-            let key = entry.key().to_vec();
-            self.large.push(Large { db, kind: entry.kind(), key, attempt_count: 0, piece_count: 0, paged: None });
-        } else {
-            put_entry(&mut self.body, partition, db, entry);
-            self.entry_count += 1;
-        }
+        partition.index(db).scan(cursor, |entry| self.add_entry(partition.db(db), db, &entry))
     }
 
     /// Adds the list of the key files of a database.
@@ -248,12 +240,13 @@ impl BlockWriter {
         }
         if large.piece_count == 0 {
             let may_begin = large.attempt_count < PIECES_TRIES_MAX;
-            let kind = may_begin.then(|| partition.begin_pieces(large.db, &large.key, &self.limits)).flatten();
+            let kind = may_begin.then(|| partition.db_mut(large.db).begin_pieces(&large.key, &self.limits)).flatten();
             let Some(kind) = kind else { return self.add_key(partition, large.db, &large.key) };
             (large.kind, large.attempt_count) = (kind, large.attempt_count + 1);
         }
         self.piece.clear();
-        match partition.next_piece(large.db, &self.limits, &mut self.piece) {
+        let version = partition.version();
+        match partition.db_mut(large.db).next_piece(version, &self.limits, &mut self.piece) {
             Piece::Aborted => {
                 put_head(&mut self.body, large.db, large.kind, FORM_ABORTED, &large.key);
                 self.large.push(Large { piece_count: 0, ..large });
@@ -280,7 +273,7 @@ impl BlockWriter {
     /// Adds a key as it is now, if it exists.
     fn add_key(&mut self, partition: &Partition, db: u8, key: &[u8]) {
         if let Some(place) = partition.find(db, key) {
-            put_entry(&mut self.body, partition, db, &partition.index(db).entry(place));
+            put_entry(&mut self.body, partition.db(db), db, &partition.index(db).entry(place));
             self.entry_count += 1;
         }
     }
@@ -320,6 +313,22 @@ impl BlockWriter {
     }
 }
 
+impl Root for BlockWriter {
+    fn add_entry(&mut self, database: &Database, db: u8, entry: &EntryRef<'_>) {
+        if self.limits.apply_to(entry) {
+            let key = entry.key().to_vec();
+            self.large.push(Large { db, kind: entry.kind(), key, attempt_count: 0, piece_count: 0, paged: None });
+        } else {
+            put_entry(&mut self.body, database, db, entry);
+            self.entry_count += 1;
+        }
+    }
+
+    fn is_full(&self, bytes: u64) -> bool {
+        self.has_large() || bytes <= self.pending_bytes() as u64
+    }
+}
+
 fn block_crc(number: u32, body: &[u8]) -> u32 {
     crc32c(body) ^ crc32c(&[number.to_le_bytes(), (body.len() as u32).to_le_bytes()].concat())
 }
@@ -340,10 +349,10 @@ fn put_properties(out: &mut Vec<u8>, meta: &Meta) {
     put_varint(out, meta.size.pack(meta.access));
 }
 
-fn put_entry(out: &mut Vec<u8>, partition: &Partition, db: u8, entry: &EntryRef<'_>) {
+fn put_entry(out: &mut Vec<u8>, database: &Database, db: u8, entry: &EntryRef<'_>) {
     let meta = entry.meta_to_keep();
     let by_home = meta.home.is_known() && !stays_resident(entry) && !matches!(entry.stored(), Stored::Int(_));
-    let deadline = (by_home && entry.kind() == Kind::Hash).then(|| partition.fields_deadline(db, entry)).flatten();
+    let deadline = (by_home && entry.kind() == Kind::Hash).then(|| database.fields_deadline(entry)).flatten();
     let form = if by_home { deadline.map_or(FORM_HOME, |_| FORM_HOME_EXPIRING) } else { FORM_IMAGE };
     put_head(out, db, entry.kind(), form, entry.key());
     put_properties(out, &meta);
@@ -463,7 +472,7 @@ pub(crate) fn restore(
     let is_wanted = loader.is_selected(db) && kind.is_none_or(|kind| !loader.leaves_out(db, kind));
     if is_wanted && loader.partition.restore(db, key, payload, meta) {
         if deadline.is_some() {
-            loader.partition.set_spilled_deadline(db, key, deadline);
+            loader.partition.db_mut(db).set_spilled_deadline(key, deadline);
         }
         loader.limit_memory(db, key, bytes);
     }

@@ -17,7 +17,7 @@ use crate::partition::Partition;
 use base::number::format_i64;
 use base::{TimeMs, Version};
 use std::ops::{ControlFlow, Range};
-use values::databases::TRANSFERS_DB;
+use values::databases::{PHYSICAL_DB_COUNT, TRANSFERS_DB};
 use values::error::ReadError;
 use values::hasher::hash_bytes;
 use values::list::End;
@@ -131,7 +131,7 @@ impl Partition {
         while position < range.end.min(POSITION_END) {
             let db = (position >> CURSOR_BITS) as u8;
             let first = u64::from(db) << CURSOR_BITS;
-            let next = self.scan(db, position - first, count_max.min(COLD_COUNT_MAX), |entry| {
+            let next = self.db(db).scan(position - first, count_max.min(COLD_COUNT_MAX), |entry| {
                 let id = KeyId { db, hash: hash_bytes(entry.key()) };
                 // The range may come from a table with smaller buckets.
                 if range.contains(&id.position()) {
@@ -159,7 +159,7 @@ impl Partition {
 
     /// The entry of such a key.
     pub fn find_by_id(&self, id: KeyId) -> Option<EntryRef<'_>> {
-        let index = &self.dbs.get(usize::from(id.db))?.index;
+        let index = (id.db < PHYSICAL_DB_COUNT).then(|| self.index(id.db))?;
         index.find_where(id.hash, |_| true).map(|place| index.entry(place))
     }
 }

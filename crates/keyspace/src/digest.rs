@@ -47,8 +47,8 @@ impl Partition {
 
     fn dump_db(&self, db: u8, fetch: &mut Fetch<'_>, out: &mut String) -> Result<(), ReadError> {
         let mut lines = Vec::with_capacity(self.index(db).len());
-        self.each_entry(db, |entry| lines.push(self.dump_entry(db, &entry, fetch)))?;
-        assert_eq!(lines.len(), self.entry_count(db), "the cold keys are counted");
+        self.db(db).each_entry(|entry| lines.push(self.dump_entry(db, &entry, fetch)))?;
+        assert_eq!(lines.len(), self.db(db).entry_count(), "the cold keys are counted");
         let mut lines = lines.into_iter().collect::<Result<Vec<_>, _>>()?;
         lines.sort_unstable();
         for line in lines {
@@ -152,7 +152,7 @@ fn put_set(out: &mut String, set: &Set) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::partition::Stamp;
+    use crate::database::Stamp;
     use base::{PartitionId, Reader, Version};
     use values::effect::{self, Effect};
     use values::home::Home;

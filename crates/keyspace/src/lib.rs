@@ -19,12 +19,12 @@
 
 pub mod checkpoint;
 pub mod checksums;
+pub mod database;
 pub mod digest;
 pub mod eviction;
 pub mod index;
 pub mod key_file;
 pub mod partition;
-pub mod pieces;
 pub mod prefetch;
 pub mod read_ahead;
 pub mod record;
@@ -32,8 +32,9 @@ pub mod replay;
 pub mod shard;
 pub mod tx;
 
+pub use database::Expiring;
 pub use index::access::AccessClock;
-pub use partition::{Expiring, Garbage, Partition};
+pub use partition::{Garbage, Partition};
 pub use record::fetch::Spilled;
 pub use shard::Keyspace;
 pub use shard::events::Event;

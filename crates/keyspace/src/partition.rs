@@ -11,13 +11,11 @@
 //! |---|---|
 //! | `string`, `hash`, `list` … | how changes to values of one type are applied |
 //! | `collection` | the code that all collection types share |
-//! | `deadlines` | when keys and fields expire |
+//! | `expiry` | the deadlines of all databases |
 //! | `names` | the ordered index of blob names |
-//! | `homes` | where the journal holds the values |
-//! | `changes`, `pass` | what the key files lack, and how that is written |
-//! | `cold`, `window` | keys that are only in the key files: lookups, and scans |
-//! | `saved_access` | the access clocks that a clean restart keeps |
-//! | `conversion`, `resident_pages` | how collections get pages, and how these leave memory |
+//! | `homes`, `loads`, `passes`, `conversion` | have a [`Database`] spill, load, write and page its keys, and count the memory |
+//! | `resident_pages` | how pages leave memory |
+//! | `waiting`, `watching` | blocked commands, and watched keys |
 //! | `release` | how the holder of the lock frees memory |
 //! | `transfer` | how a key gets the pages of another one |
 //! | `repair` | how damaged values and pages are replaced |
@@ -28,26 +26,23 @@
 //! Invariants:
 //! - A key that expired at or before a batch's time is absent for that batch.
 //! - A collection without elements does not exist; a stream may be empty.
-//! - There is one deadline for each key in memory that expires, and one for each such hash with fields that expire.
 //! - The key of an effect is not cold: the caller has [loaded](Partition::load) it.
 
 mod bloom_filter;
-mod changes;
-mod cold;
 mod collection;
 mod conversion;
-mod deadlines;
+mod expiry;
 mod hash;
 mod homes;
 mod inverse;
 mod list;
+mod loads;
 mod names;
-mod pass;
+mod passes;
 mod queue;
 mod release;
 mod repair;
 mod resident_pages;
-mod saved_access;
 mod set;
 mod sorted_set;
 mod stream;
@@ -56,68 +51,40 @@ mod transfer;
 mod undo;
 pub mod waiting;
 pub mod watching;
-mod window;
 
-pub(crate) use changes::Mark;
-pub use cold::Lookup;
-pub use conversion::bytes_to_page;
-pub use deadlines::{ExpiredCounts, Expiring, has_expired};
-pub use pass::{FILED_BYTES_MIN, Pass};
+pub use expiry::ExpiredCounts;
+pub use passes::FILED_BYTES_MIN;
 pub use repair::PagingStep;
 pub use resident_pages::{PageCursor, PageStep};
-pub use saved_access::SavedAccess;
 pub(crate) use undo::UndoMark;
-pub use window::Window;
 
+use crate::database::{Database, Put, Stamp, has_expired};
 use crate::index::Index;
 use crate::index::entry::{Meta, Payload, Stored};
-use crate::index::size::{self, DEADLINE_BYTES, KeptSize, Sizes, home_bytes};
-use crate::key_file::Totals;
+use crate::index::size::Sizes;
 use crate::partition::waiting::Waiting;
-use crate::pieces::InPieces;
 use crate::record::names::BlobFileChanges;
 use base::{DB_COUNT, PartitionId, SharedBytes, TimeMs, Truncated, Version};
-use changes::Filed;
-use conversion::Conversion;
-use deadlines::{Deadline, fields_deadline, next_field_expiry};
 use journal::Position;
 use names::Bodies;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use string::payload_of;
 use undo::UndoLog;
-use values::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, TRANSFERS_DB, annotations_db, bodies_db};
+use values::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, annotations_db};
 use values::effect::{Applied, Effect};
 use values::hasher::hash_bytes;
 use values::home::Home;
-use values::live::LiveBytes;
 use values::pages::{Pager, SegmentPin};
 use values::queue::{Added, JobNumber, SharedBodyId};
-use values::sorted_runs::SortedRuns;
 use values::table::Place;
 use values::value::{Kind, Value};
 
 /// Values with more elements than this are freed by another thread.
 const GARBAGE_ELEMENTS_MIN: usize = 64;
 
-/// Slabs are compacted when more than `1 / IDLE_DIVISOR` of their space is unused.
-const IDLE_DIVISOR: usize = 8;
-
 fn is_garbage(value: &Value) -> bool {
     GARBAGE_ELEMENTS_MIN < value.element_count()
-}
-
-/// What all effects of a batch have in common.
-#[derive(Clone, Copy, Debug)]
-pub struct Stamp {
-    /// Version of the batch.
-    pub version: Version,
-    /// Its timestamp, which decides what has expired.
-    pub time: TimeMs,
-    /// The position of the batch's record in a replay; `Home::PENDING` in a transaction, which has not appended it yet.
-    pub home: Home,
-    /// Access clock of the keys it creates or overwrites.
-    pub access: u32,
 }
 
 /// Something that another thread should free.
@@ -130,32 +97,12 @@ pub enum Garbage {
 }
 
 /// A flushed database: its keys, values and deadlines.
-pub struct Flushed(Db);
+pub struct Flushed(Database);
 
 impl std::fmt::Debug for Flushed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Flushed({} keys)", self.0.index.len())
+        write!(f, "Flushed({} keys)", self.0.index().len())
     }
-}
-
-/// One database in one partition.
-#[derive(Default)]
-pub(crate) struct Db {
-    pub(crate) index: Index,
-    deadlines: SortedRuns<Deadline>,
-    /// How many of the deadlines belong to hash fields or queues, not to keys.
-    field_deadline_count: usize,
-    /// The deadlines of the fields of spilled hashes, by the hash of their keys.
-    spilled_deadlines: Option<Box<foldhash::HashMap<u64, TimeMs>>>,
-    /// The sum of all key deadlines, in milliseconds.
-    key_deadlines_ms: i128,
-    pub(crate) live: LiveBytes,
-    /// The value that a checkpoint is writing in pieces, if there is one.
-    pub(crate) in_pieces: Option<Box<InPieces>>,
-    /// The collection that is being converted into pages, if there is one.
-    conversion: Option<Box<Conversion>>,
-    /// Its key files, if it has any.
-    filed: Option<Box<Filed>>,
 }
 
 /// One range of slots with its keys in all databases. It is the unit of locking, versioning and checkpointing.
@@ -164,7 +111,7 @@ pub struct Partition {
     version: Version,
     /// End of the last batch in the journal. A reply that read this partition must wait for it.
     pub revealed: Position,
-    pub(crate) dbs: Vec<Db>,
+    dbs: Vec<Database>,
     /// Whether changes go to `undo`.
     is_undoable: bool,
     db_map: [u8; DB_COUNT],
@@ -216,74 +163,13 @@ pub struct Partition {
     pub is_partial: bool,
 }
 
-impl Db {
-    /// Removes the bookkeeping for an entry: its deadlines, its live bytes, and any checkpoint of it in pieces.
-    fn forget(&mut self, hash: u64, place: Place) {
-        self.abort_pieces(hash);
-        let spilled = self.take_spilled_deadline(hash);
-        let entry = self.index.entry(place);
-        let (expires, fields) = (entry.expires(), fields_deadline(entry.stored()).or(spilled));
-        let (home, bytes) = (entry.home(), home_bytes(&entry));
-        self.set_deadline(hash, Expiring::Key, expires, None);
-        self.set_deadline(hash, Expiring::Fields, fields, None);
-        self.live.remove(home, bytes);
-        self.index.stamp(place, |entry| entry.set_home(Home::NONE));
-    }
-
-    /// Aborts writing the key with this hash in pieces, and converting it, because its value is about to be replaced or removed.
-    #[inline]
-    fn abort_pieces(&mut self, hash: u64) {
-        if self.in_pieces.as_ref().is_some_and(|row| row.is_of_hash(hash)) {
-            self.in_pieces = None;
-        }
-        if self.conversion.as_ref().is_some_and(|conversion| conversion.is_of_hash(hash)) {
-            self.conversion = None;
-        }
-    }
-
-    fn set_revision(&mut self, place: Place, revision: u32) {
-        let meta = self.index.entry(place).meta();
-        if meta.revision != revision {
-            self.index.reshape(place, &Meta { revision, ..meta });
-        }
-    }
-
-    /// Overwrites a string in place, if the key has not expired and its block keeps its shape. Most writes to
-    /// existing keys qualify. Returns whether it did.
-    #[inline]
-    fn rewrite(
-        &mut self,
-        hash: u64,
-        place: Place,
-        payload: &Payload<'_>,
-        expires: Option<TimeMs>,
-        stamp: &Stamp,
-    ) -> bool {
-        if self.in_pieces.is_some() {
-            return false;
-        }
-        let rewritten = self.index.rewrite(place, stamp.access, |entry| {
-            let old = (entry.home(), home_bytes(entry), entry.expires());
-            let is_current = !has_expired(entry.expires(), stamp.time);
-            (is_current && entry.rewrite(payload, expires, stamp.version, stamp.home)).then(|| (old, home_bytes(entry)))
-        });
-        let Some(((old, old_bytes, old_expires), bytes)) = rewritten else { return false };
-        if expires.is_some() {
-            self.set_deadline(hash, Expiring::Key, old_expires, expires);
-        }
-        self.live.remove(old, old_bytes);
-        self.live.add(stamp.home, bytes);
-        true
-    }
-}
-
 impl Partition {
     /// An empty partition.
     pub fn new(id: PartitionId) -> Self {
         Partition {
             id,
             version: Version(0),
-            dbs: (0..PHYSICAL_DB_COUNT).map(|_| Db::default()).collect(),
+            dbs: (0..PHYSICAL_DB_COUNT).map(|_| Database::default()).collect(),
             db_map: std::array::from_fn(|db| db as u8),
             garbage: Vec::new(),
             expired: ExpiredCounts::default(),
@@ -368,30 +254,35 @@ impl Partition {
         self.db_map = db_map;
     }
 
-    /// The keys of physical database `db` that are in memory. [`Partition::scan`] also sees the cold ones.
+    /// Physical database `db`.
+    #[inline]
+    pub fn db(&self, db: u8) -> &Database {
+        &self.dbs[usize::from(db)]
+    }
+
+    /// As [`Partition::db`], for a change that no command can see. The others are [effects](Partition::apply).
+    #[inline]
+    pub fn db_mut(&mut self, db: u8) -> &mut Database {
+        &mut self.dbs[usize::from(db)]
+    }
+
+    /// The keys of physical database `db` that are in memory. [`Database::scan`] also sees the cold ones.
     #[inline]
     #[expect(clippy::should_implement_trait, reason = "an index of keys, not an element of a sequence")]
     pub fn index(&self, db: u8) -> &Index {
-        &self.dbs[usize::from(db)].index
+        self.db(db).index()
     }
 
-    /// The place of `key` in physical database `db`. The key may have expired, and must not be [cold](Partition::load).
+    /// As [`Database::find`].
     #[inline]
     pub fn find(&self, db: u8, key: &[u8]) -> Option<Place> {
-        debug_assert!(!self.is_cold(db, key), "a key is loaded before it is looked up");
-        self.find_resident(db, key)
+        self.db(db).find(key)
     }
 
-    /// As [`Partition::find`], for callers to which a cold key does not matter.
+    /// As [`Database::find_resident`].
     #[inline]
     pub fn find_resident(&self, db: u8, key: &[u8]) -> Option<Place> {
-        self.index(db).find(hash_bytes(key), key)
-    }
-
-    /// Sets the access clock of an entry.
-    #[inline]
-    pub fn touch(&mut self, db: u8, place: Place, access: u32) {
-        self.dbs[usize::from(db)].index.touch(place, access);
+        self.db(db).find_resident(key)
     }
 
     /// Bytes of all keys, values and tables, and of the partition itself. Never 0, so even a limit of one byte is
@@ -402,53 +293,29 @@ impl Partition {
 
     /// The [sizes](crate::index::size) of the keys of `db`, in memory or not.
     pub(crate) fn counted_bytes(&self, db: u8) -> u64 {
-        let index = self.index(db);
-        if (bodies_db(0)..=bodies_db(DB_COUNT as u8 - 1)).contains(&db) {
-            // The bodies of jobs become strings in order to spill. The allocator would round those up, which their queue did not.
-            return index.unrounded_bytes() as u64;
-        }
-        index.counted_bytes() as u64 + self.cold(db).map_or(0, Totals::counted_bytes)
+        self.db(db).counted_bytes(db)
     }
 
     /// Its size, with and without what has left memory.
     pub(crate) fn sizes(&self) -> Sizes {
-        let mut held_bytes = size_of::<Partition>() + self.dbs.len() * size_of::<Db>();
-        let mut data_bytes = held_bytes;
-        let (mut filed_bytes, mut summary_bytes, mut cold_count, mut cold_bytes) = (0, 0, 0, 0);
-        for number in self.used_dbs() {
-            let db = &self.dbs[usize::from(number)];
-            held_bytes += db.index.value_bytes() + db.index.table_bytes() + db.deadlines.len() * DEADLINE_BYTES;
-            held_bytes += db.spilled_deadlines.as_ref().map_or(0, |deadlines| deadlines.capacity() * 20);
-            let cold_deadline_count = self.cold(number).map_or(0, Totals::deadline_count);
-            data_bytes += size::table_bytes(self.entry_count(number), db.deadlines.len() + cold_deadline_count);
-            data_bytes += match number {
-                BODIES_DB => db.index.value_bytes(),
-                TRANSFERS_DB => 0,
-                _ => self.counted_bytes(number) as usize,
-            };
-            if let Some(filed) = &db.filed {
-                filed_bytes += filed.bytes();
-                summary_bytes += filed.files.iter().map(|file| file.summary_bytes()).sum::<usize>();
-                cold_bytes += filed.cold.loaded_bytes() as usize;
-                cold_count += filed.cold.key_count as usize;
-            }
+        let own_bytes = size_of::<Partition>() + self.dbs.len() * size_of::<Database>();
+        let mut sizes = Sizes { used_bytes: own_bytes + self.page_bytes(), data_bytes: own_bytes, ..Sizes::default() };
+        for db in self.used_dbs() {
+            self.db(db).add_sizes(db, &mut sizes);
         }
-        let used_bytes = held_bytes + filed_bytes + self.page_bytes();
-        Sizes { used_bytes, data_bytes, summary_bytes, cold_count, cold_bytes }
+        sizes
     }
 
     /// Compacts the slabs of one database in which more than an eighth of the space is unused; see [`Index::compact`].
     /// Returns whether it did.
     pub fn compact(&mut self) -> bool {
-        let is_sparse = |index: &Index| IDLE_DIVISOR * index.idle_bytes() > index.slab_bytes();
-        self.used_dbs().any(|db| is_sparse(self.index(db)) && self.dbs[usize::from(db)].index.compact())
+        self.used_dbs().any(|db| self.db_mut(db).compact())
     }
 
     /// The physical databases that may have an entry or a key file, ascending.
     pub fn used_dbs(&self) -> impl Iterator<Item = u8> + use<> {
         let bits = self.used_dbs;
-        let is_unused = |db: &Db| db.index.is_unused() && db.filed.is_none();
-        debug_assert!(self.dbs.iter().enumerate().all(|(number, db)| bits >> number & 1 == 1 || is_unused(db)));
+        debug_assert!(self.dbs.iter().enumerate().all(|(number, db)| bits >> number & 1 == 1 || db.is_unused()));
         (0..(u64::BITS - bits.leading_zeros()) as u8).filter(move |db| bits >> db & 1 == 1)
     }
 
@@ -464,7 +331,7 @@ impl Partition {
 
     /// Whether any key here has an annotation (`annotations.rs`).
     pub fn has_annotations(&self) -> bool {
-        (0..DB_COUNT as u8).any(|db| 0 < self.entry_count(annotations_db(db)))
+        (0..DB_COUNT as u8).any(|db| 0 < self.db(annotations_db(db)).entry_count())
     }
 
     fn discard(&mut self, value: Option<Box<Value>>) {
@@ -537,8 +404,8 @@ impl Partition {
     /// Repeats an effect if its collection is being converted. Returns `applied`.
     #[inline]
     fn follow_in_draft(&mut self, db: u8, effect: &Effect<'_>, applied: Applied) -> Applied {
-        let this = &mut self.dbs[usize::from(db)];
-        if this.conversion.is_some() {
+        let this = self.db_mut(db);
+        if this.has_conversion() {
             this.follow_in_draft(effect);
         }
         applied
@@ -572,72 +439,38 @@ impl Partition {
     }
 
     fn put_at(&mut self, db: u8, key: &[u8], payload: Payload<'_>, expires: Option<TimeMs>, stamp: &Stamp) -> Place {
-        debug_assert!(!self.is_cold(db, key), "a key is loaded before it is changed");
         if self.is_undoable {
             self.save_entry(db, key);
         }
-        let hash = hash_bytes(key);
-        let this = &mut self.dbs[usize::from(db)];
-        let meta = Meta {
-            version: stamp.version,
-            home: Home::NONE,
-            expires,
-            revision: 1,
-            access: stamp.access,
-            size: KeptSize::NONE,
-        };
-        let place = match this.index.find(hash, key) {
-            None => {
+        let (place, put) = self.db_mut(db).put(key, payload, expires, stamp);
+        match put {
+            Put::Rewritten => {}
+            Put::Inserted => {
+                self.used_dbs |= 1 << db;
                 if db == NAMES_DB {
                     self.name_keys.insert(key.into());
                 }
-                let place = this.index.insert(hash, key, payload, &meta);
-                self.used_dbs |= 1 << db;
-                if db == BODIES_DB && !matches!(this.index.entry(place).stored(), Stored::Spilled) {
-                    self.bodies.note(key, this.index.entry(place).value_bytes());
+                if db == BODIES_DB && !matches!(self.index(db).entry(place).stored(), Stored::Spilled) {
+                    self.bodies.note(key, self.index(db).entry(place).value_bytes());
                 }
-                place
             }
-            Some(place) if this.rewrite(hash, place, &payload, expires, stamp) => return place,
-            Some(place) => {
-                this.forget(hash, place);
-                let old = this.index.entry(place);
-                let revision = if has_expired(old.expires(), stamp.time) {
-                    self.expired.key_count += 1;
-                    1
-                } else {
-                    old.revision().wrapping_add(u32::from(old.version() != stamp.version)).max(1)
-                };
-                let old = this.index.replace(place, payload, &Meta { revision, ..meta });
-                self.note_gone(db, key, old.as_deref());
-                self.discard(old);
-                place
+            Put::Replaced { value, had_expired } => {
+                self.expired.key_count += u64::from(had_expired);
+                self.note_gone(db, key, value.as_deref());
+                self.discard(value);
             }
-        };
-        let this = &mut self.dbs[usize::from(db)];
-        if expires.is_some() {
-            this.set_deadline(hash, Expiring::Key, None, expires);
         }
-        let fields = fields_deadline(this.index.entry(place).stored());
-        if fields.is_some() {
-            this.set_deadline(hash, Expiring::Fields, None, fields);
-        }
-        this.set_home(place, stamp.home);
         place
     }
 
     fn delete(&mut self, db: u8, key: &[u8], stamp: &Stamp) -> Applied {
-        debug_assert!(!self.is_cold(db, key), "a key is loaded before it is changed");
         let hash = hash_bytes(key);
-        let Some(place) = self.index(db).find(hash, key) else { return Applied::default() };
+        let Some((place, entry)) = self.db(db).find_entry(hash, key) else { return Applied::default() };
+        let expired = has_expired(entry.expires(), stamp.time);
         if self.is_undoable {
             self.save_entry(db, key);
         }
-        let this = &mut self.dbs[usize::from(db)];
-        let expired = has_expired(this.index.entry(place).expires(), stamp.time);
-        this.forget(hash, place);
-        this.note_stale(hash, key);
-        let value = this.index.remove(place);
+        let value = self.db_mut(db).delete(hash, key, place);
         self.note_gone(db, key, value.as_deref());
         if db == NAMES_DB {
             self.name_keys.remove(key);
@@ -649,8 +482,7 @@ impl Partition {
 
     /// Finds a key. If it has expired at the batch's time, deletes it and returns `None`.
     fn find_current(&mut self, db: u8, key: &[u8], stamp: &Stamp) -> Option<Place> {
-        debug_assert!(!self.is_cold(db, key), "a key is loaded before it is changed");
-        let (place, entry) = self.index(db).find_entry(hash_bytes(key), key)?;
+        let (place, entry) = self.db(db).find_entry(hash_bytes(key), key)?;
         if has_expired(entry.expires(), stamp.time) {
             self.delete(db, key, stamp);
             return None;
@@ -658,40 +490,17 @@ impl Partition {
         Some(place)
     }
 
-    /// Sets the entry's version to the batch's, and increments its revision once for each batch.
-    fn mark(&mut self, db: u8, place: Place, stamp: &Stamp) {
-        let index = &mut self.dbs[usize::from(db)].index;
-        let marked = index.stamp(place, |entry| {
-            if entry.version() == stamp.version {
-                return true;
-            }
-            entry.set_version(stamp.version);
-            // The size of a spilled string depends on its revision, so the index must count it again.
-            (entry.is_boxed() || entry.is_inline()) && entry.bump_revision()
-        });
-        if !marked {
-            let meta = index.entry(place).meta();
-            index.reshape(place, &Meta { revision: meta.revision.wrapping_add(1).max(1), ..meta });
-        }
-    }
-
     fn expire(&mut self, db: u8, key: &[u8], expires: Option<TimeMs>, stamp: &Stamp) -> Applied {
         let Some(place) = self.find_current(db, key, stamp) else { return Applied::default() };
-        let this = &mut self.dbs[usize::from(db)];
-        let meta = this.index.entry(place).meta();
-        this.set_deadline(hash_bytes(key), Expiring::Key, meta.expires, expires);
-        let in_place = expires.is_some_and(|at| this.index.stamp(place, |entry| entry.overwrite_expires(at)));
-        if !in_place && expires != meta.expires {
-            this.index.reshape(place, &Meta { expires, ..meta });
-        }
-        self.mark(db, place, stamp);
+        self.db_mut(db).set_expires(key, place, expires);
+        self.db_mut(db).mark(place, stamp);
         Applied { added: 1, removed: 0 }
     }
 
     fn revise(&mut self, db: u8, key: &[u8], revision: u32, stamp: &Stamp) -> Applied {
         let Some(place) = self.find_current(db, key, stamp) else { return Applied::default() };
-        self.mark(db, place, stamp);
-        self.dbs[usize::from(db)].set_revision(place, revision);
+        self.db_mut(db).mark(place, stamp);
+        self.db_mut(db).set_revision(place, revision);
         Applied { added: 1, removed: 0 }
     }
 
@@ -702,7 +511,7 @@ impl Partition {
             return self.flush_older(db, stamp);
         }
         self.note_flushed(db);
-        let removed = self.entry_count(db) as u64;
+        let removed = self.db(db).entry_count() as u64;
         let flushed = std::mem::take(&mut self.dbs[usize::from(db)]);
         if self.is_undoable {
             self.undo.keep_flushed(db, flushed);
@@ -713,15 +522,15 @@ impl Partition {
     }
 
     fn has_newer(&self, db: u8, stamp: &Stamp) -> bool {
-        let mut has_newer = self.has_cold_keys_after(db, stamp.version);
+        let mut has_newer = self.db(db).has_cold_keys_after(stamp.version);
         self.index(db).each(|entry| has_newer |= entry.version() > stamp.version);
         has_newer
     }
 
     /// If the files have later keys, the replay has loaded the earlier ones.
     fn flush_older(&mut self, db: u8, stamp: &Stamp) -> Applied {
-        if !self.has_cold_keys_after(db, stamp.version) {
-            self.dbs[usize::from(db)].filed = None;
+        if !self.db(db).has_cold_keys_after(stamp.version) {
+            self.db_mut(db).drop_key_files();
         }
         let mut older: Vec<Vec<u8>> = Vec::new();
         self.index(db).each(|entry| {
@@ -756,7 +565,6 @@ impl Partition {
             self.paged_keys.insert((db, key.into()));
         }
         let place = self.put_at(db, key, payload, meta.expires, &stamp);
-        self.dbs[usize::from(db)].set_revision(place, meta.revision);
-        self.dbs[usize::from(db)].index.set_kept_size(place, meta.size);
+        self.db_mut(db).complete_meta(place, meta);
     }
 }

@@ -16,6 +16,7 @@
 use crate::index::Index;
 use crate::index::entry::{Slot, Stored};
 use crate::index::hashed::{KEYS_MAX, KeyHash};
+use crate::index::prefetch::BLOCK_LINES;
 use crate::partition::Partition;
 use crate::shard::Keyspace;
 use base::prefetch::{prefetch, prefetch_for_write};
@@ -25,9 +26,6 @@ use std::ops::Range;
 use values::hasher::hash_bytes;
 use values::table::{BucketHints, ChainLevel, Table, Within};
 use values::value::Value;
-
-/// Offsets of the cache lines that are prefetched of an entry, and of a compact collection. Neither is aligned to a line.
-const BLOCK_LINES: [usize; 3] = [0, 64, 112];
 
 /// Longer elements are not prefetched, because hashing them costs more than a cache miss.
 const ELEMENT_BYTES_MAX: usize = 1 << 10;
@@ -226,14 +224,6 @@ impl Addresses {
     }
 }
 
-/// Prefetches the head and the key of an entry.
-#[inline]
-fn prefetch_entry_at(slot: u64) {
-    for offset in &BLOCK_LINES[..2] {
-        prefetch(Slot(slot).address().wrapping_add(*offset));
-    }
-}
-
 impl Keyspace {
     /// Prefetches the bucket of a key that will be added soon.
     pub fn prefetch_bucket(&self, key: &[u8], db: DbId) {
@@ -247,24 +237,12 @@ impl Partition {
     pub(crate) fn prefetch_bucket(&self, db: u8, key: &[u8]) {
         self.index(db).table().line_of(hash_bytes(key), ChainLevel::First).into_iter().for_each(prefetch);
     }
-
-    /// Prefetches the entries of `bucket_count` buckets from `cursor` on, for a walk that follows.
-    pub fn prefetch_buckets(&self, db: u8, mut cursor: u64, bucket_count: usize) {
-        for _ in 0..bucket_count {
-            cursor = self.index(db).table().scan(cursor, |slot| {
-                prefetch_entry_at(slot);
-            });
-            if cursor == 0 {
-                return;
-            }
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::partition::Stamp;
+    use crate::database::Stamp;
     use base::{TimeMs, Version};
     use values::home::Home;
 

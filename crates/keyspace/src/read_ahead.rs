@@ -2,8 +2,9 @@
 //!
 //! Invariant: this is only a hint to the page cache. It changes nothing, and waits for neither a lock nor the disk.
 
+use crate::database::Lookup;
 use crate::index::entry::Stored;
-use crate::partition::{Lookup, Partition};
+use crate::partition::Partition;
 use crate::record::batch;
 use crate::record::fetch::record_of;
 use crate::shard::Keyspace;
@@ -39,7 +40,7 @@ impl<'k> ReadAhead<'k> {
 
     fn add_lookup(&mut self, partition: &Partition, db: u8, key: &[u8]) {
         if self.lookups.len() < READS_MAX {
-            self.lookups.extend(partition.lookup(db, key));
+            self.lookups.extend(partition.db(db).lookup(key));
         }
     }
 

@@ -31,8 +31,9 @@
 mod effects;
 
 use self::effects::BatchReplay;
+use crate::database::Stamp;
 use crate::index::access::{AccessClock, FREQUENCY_INITIAL};
-use crate::partition::{Garbage, Partition, Stamp};
+use crate::partition::{Garbage, Partition};
 use crate::record::batch::{self, Batch, Image};
 use crate::record::fetch::Fetch;
 use crate::record::names::BlobFileChanges;
@@ -357,7 +358,7 @@ fn newest_version(partition: &Partition) -> Version {
     let mut newest = partition.version();
     for db in 0..PHYSICAL_DB_COUNT {
         partition.index(db).each(|entry| newest = newest.max(entry.version()));
-        newest = newest.max(partition.newest_filed(db));
+        newest = newest.max(partition.db(db).newest_filed());
     }
     newest
 }
@@ -383,7 +384,7 @@ fn replay_images(keyspace: &Keyspace, at: Position, record: &Record<'_>) -> Resu
     let mut reader = Reader::new(record.body);
     while !reader.is_empty() {
         let image = Image::decode(&mut reader).map_err(|_| ReplayError::Record)?;
-        partition.rehome(&image, Home(at.pack()));
+        partition.db_mut(image.db).rehome(&image, Home(at.pack()));
     }
     Ok(())
 }

@@ -82,12 +82,13 @@ pub use shared_bodies::has_shared_bodies;
 pub use string::ReplyString;
 
 use self::parts::{Part, Parts};
+use crate::database::{Stamp, has_expired};
 use crate::index::Purpose;
 use crate::index::access::AccessClock;
 use crate::index::entry::{EntryRef, Stored};
 use crate::index::hashed::KeyCursor;
+use crate::partition::Partition;
 use crate::partition::waiting::Ready;
-use crate::partition::{Partition, Stamp, has_expired};
 use crate::record::fetch::{self, Spilled};
 use crate::shard::Keyspace;
 use crate::shard::events::{Event, Interests, Notice};
@@ -505,8 +506,8 @@ impl<'a> Tx<'a> {
             let is_current = !has_expired(entry.expires(), self.expiry_cutoff);
             is_current.then(|| if self.no_touch { entry.access() } else { self.clock.touched(entry.access()) })
         };
-        let index = &mut self.parts[part].guard.dbs[usize::from(db)].index;
-        let (place, entry) = index.find_and_touch(self.hashed.hash_of(key), key, self.purpose, touched)?;
+        let database = self.parts[part].guard.db_mut(db);
+        let (place, entry) = database.touch_resident(self.hashed.hash_of(key), key, self.purpose, touched)?;
         let found = FoundKey::new(part, db, place, &entry);
         self.lookups.hits += 1;
         self.last = Some(found);
@@ -544,7 +545,7 @@ impl<'a> Tx<'a> {
 
     /// Sets a key's access clock (RESTORE … IDLETIME, FREQ).
     pub fn set_access(&mut self, found: FoundKey, access: u32) {
-        self.parts[usize::from(found.part)].guard.touch(found.db, found.place, access);
+        self.parts[usize::from(found.part)].guard.db_mut(found.db).touch(found.place, access);
     }
 
     /// The entry of a key that was found.
@@ -706,7 +707,9 @@ impl<'a> Tx<'a> {
         let decoded = Effect::decode(&mut Reader::new(&effects[start..]));
         let (db, effect) = decoded.as_ref().expect("an effect made here decodes");
         *has_puts |= effect.is_put();
-        if guard.has_cold_keys(*db) && effect.key().is_some_and(|key| guard.load(*db, key, ReadMode::Wait).is_err()) {
+        if guard.db(*db).has_cold_keys()
+            && effect.key().is_some_and(|key| guard.load(*db, key, ReadMode::Wait).is_err())
+        {
             self.rare.get_or_insert_default().has_failed_lookup = true;
             return Applied::default();
         }

@@ -13,8 +13,8 @@ use crate::node::Node;
 use base::checksum::crc32c_of;
 use base::{PartitionId, Reader, Truncated, Version};
 use env::{File, ReadMode};
+use keyspace::database::SavedAccess;
 use keyspace::key_file::can_be_cold;
-use keyspace::partition::SavedAccess;
 use std::io;
 
 const ACCESS_PATH: &str = "ACCESS";

@@ -12,8 +12,8 @@ use crate::open::{draft_path, live_segments};
 use base::PartitionId;
 use env::{Clock, File};
 use keyspace::checkpoint::{BlockWriter, Header};
+use keyspace::database::Pass;
 use keyspace::key_file::HeldFile;
-use keyspace::partition::Pass;
 use keyspace::{PHYSICAL_DB_COUNT, Partition};
 use std::sync::Arc;
 
@@ -114,8 +114,7 @@ impl<'w> DraftWriter<'w> {
         self.choose_whole(db);
         let (pass, is_empty) = {
             let (mut partition, pieces) = (self.lock(), node.checkpoints.pieces);
-            let pass =
-                Pass::for_checkpoint(&mut partition, db, self.plan.filed_bytes_min, pieces, node.clock.wall_ms());
+            let pass = partition.begin_checkpoint_pass(db, self.plan.filed_bytes_min, pieces, node.clock.wall_ms());
             (pass, partition.index(db).is_empty())
         };
         // A flush during the pass leaves few keys, and no files.
@@ -127,12 +126,12 @@ impl<'w> DraftWriter<'w> {
     fn choose_whole(&self, db: u8) {
         let (files, is_wasteful) = {
             let partition = self.lock();
-            let Some(files) = partition.optional_key_files(db) else { return };
+            let Some(files) = partition.db(db).optional_key_files() else { return };
             let files: Vec<_> = files.iter().map(|file| Arc::clone(&file.held)).collect();
-            (files, self.plan.may_merge && partition.would_be_wasteful(db))
+            (files, self.plan.may_merge && partition.db(db).would_be_wasteful())
         };
         if is_wasteful || !self.node.verify_key_files(&files) {
-            self.lock().forget_changes(db);
+            self.lock().db_mut(db).forget_changes();
         }
     }
 
@@ -142,14 +141,14 @@ impl<'w> DraftWriter<'w> {
         self.draft.home_bytes += pass.home_bytes;
         let (list, has_cold_keys) = {
             let mut partition = self.lock();
-            (pass.end(&mut partition, written.is_ok()), partition.has_cold_keys(db))
+            (partition.end_pass(pass, written.is_ok()), partition.db(db).has_cold_keys())
         };
         let Some(mut list) = written.map(|()| list)? else { return Ok(false) };
         // The housekeeper merges the files of cold keys between the cycles, because that can take long.
         while self.plan.may_merge && !has_cold_keys && self.node.merge_key_files(self.draft.header.partition, db)? {}
         let (files, resident_bytes) = {
             let partition = self.lock();
-            (partition.key_files(db).cloned(), partition.index(db).value_bytes() as u64)
+            (partition.db(db).key_files().cloned(), partition.index(db).value_bytes() as u64)
         };
         let Some(files) = files else { return Ok(false) };
         for file in files.iter().map(|file| &file.held) {
@@ -165,7 +164,7 @@ impl<'w> DraftWriter<'w> {
 
     fn run_pass(&mut self, db: u8, pass: &mut Pass) -> Result<(), CheckpointError> {
         loop {
-            let is_left = pass.step(&mut self.lock(), Some(&mut self.root));
+            let is_left = self.lock().continue_pass(pass, Some(&mut self.root));
             pass.write(self.node.key_store(), is_left)?;
             self.write_added(db)?;
             if !is_left {
@@ -180,10 +179,10 @@ impl<'w> DraftWriter<'w> {
         loop {
             let (mut partition, home_bytes) = (self.lock(), self.draft.home_bytes);
             // Only a reload can have brought them, and that aborts the cycle.
-            if partition.has_cold_keys(db) {
+            if partition.db(db).has_cold_keys() {
                 return Err(CheckpointError::Aborted);
             }
-            partition.prefetch_buckets(db, cursor, BUCKETS_PER_LOCK);
+            partition.index(db).prefetch_buckets(cursor, BUCKETS_PER_LOCK);
             for _ in 0..BUCKETS_PER_LOCK {
                 let mut homeless: Vec<Vec<u8>> = Vec::new();
                 partition.index(db).scan(cursor, |entry| {
@@ -209,7 +208,8 @@ impl<'w> DraftWriter<'w> {
     /// Appends a larger value to the journal, if it has no home there yet. If the journal is full, the value is written into
     /// the checkpoint instead.
     fn write_home(&mut self, partition: &mut Partition, db: u8, key: &[u8]) {
-        let place = partition.find(db, key).filter(|place| self.root.needs_home(&partition.index(db).entry(*place)));
+        let place =
+            partition.find_resident(db, key).filter(|place| self.root.needs_home(&partition.index(db).entry(*place)));
         let write = |place| partition.write_home(db, place, &self.node.journal, self.node.clock.wall_ms());
         self.draft.home_bytes += place.and_then(write).unwrap_or(0);
     }
@@ -220,7 +220,7 @@ impl<'w> DraftWriter<'w> {
         while self.root.has_large() {
             if !self.root.add_pages() {
                 let (writer, mut partition) = (self.node.page_writer(), self.lock());
-                if !(partition.is_moving_to_pages(db) && partition.continue_paging(db, &writer)) {
+                if !(partition.db(db).is_moving_to_pages() && partition.continue_paging(db, &writer)) {
                     self.root.add_piece(&mut partition);
                 }
             }

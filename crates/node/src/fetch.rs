@@ -9,8 +9,8 @@ use crate::node::Node;
 use base::SharedBytes;
 use journal::ReadMode;
 use keyspace::Spilled;
+use keyspace::database::Lookup;
 use keyspace::key_file::FileError;
-use keyspace::partition::Lookup;
 use keyspace::record::fetch;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
@@ -107,7 +107,7 @@ impl Node {
     }
 
     fn lookup(&self, key: &Spilled) -> Option<Lookup> {
-        self.keyspace.lock(key.partition).lookup(key.db, &key.key)
+        self.keyspace.lock(key.partition).db(key.db).lookup(&key.key)
     }
 
     fn load_key(&self, key: &Spilled, mode: ReadMode) -> Result<(), FileError> {

@@ -223,7 +223,7 @@ fn check_checkpoints(
             Ok(Some(loaded)) => {
                 entries += loaded.entry_count
                     + (0..keyspace::PHYSICAL_DB_COUNT)
-                        .filter_map(|db| partition.cold(db))
+                        .filter_map(|db| partition.db(db).cold())
                         .map(|cold| cold.key_count)
                         .sum::<u64>();
                 seen.start = Some(seen.start.map_or(loaded.header.start, |start| start.min(loaded.header.start)));
@@ -247,8 +247,8 @@ fn check_checkpoints(
 
 /// Reads the key files that loading a partition has left on disk.
 fn verify_key_files(partition: &Partition) -> Result<(), OpenError> {
-    let dbs = (0..keyspace::PHYSICAL_DB_COUNT).filter(|db| partition.has_cold_keys(*db));
-    let mut files = dbs.filter_map(|db| partition.key_files(db)).flat_map(|files| files.iter());
+    let dbs = (0..keyspace::PHYSICAL_DB_COUNT).filter(|db| partition.db(*db).has_cold_keys());
+    let mut files = dbs.filter_map(|db| partition.db(db).key_files()).flat_map(|files| files.iter());
     files.try_for_each(|file| {
         keyspace::key_file::verify(&*file.held).map_err(|cause| unreadable(file.held.failed(cause)))
     })
@@ -284,7 +284,7 @@ fn check_values(
         }
     };
     let listed = (0..keyspace::PHYSICAL_DB_COUNT).try_for_each(|db| {
-        partition.each_entry(db, |entry| {
+        partition.db(db).each_entry(|entry| {
             if matches!(entry.stored(), Stored::Spilled) {
                 check(partition.wanted(db, &entry));
             }
@@ -427,7 +427,7 @@ pub(crate) fn salvage_values(disk: &Arc<dyn Disk>, keyspace: &Keyspace) -> Resul
     let offline = Offline::new(Arc::clone(disk));
     for (id, db) in keyspace.ids().flat_map(|id| (0..keyspace::PHYSICAL_DB_COUNT).map(move |db| (id, db))) {
         let (mut partition, mut failed) = (keyspace.lock(id), Vec::new());
-        partition.each_entry(db, |entry| {
+        partition.db(db).each_entry(|entry| {
             let wanted = matches!(entry.stored(), Stored::Spilled).then(|| partition.wanted(db, &entry));
             failed.extend(wanted.and_then(|wanted| Some((fetch::read_offline(&offline, &wanted).err()?, wanted.key))));
         })?;

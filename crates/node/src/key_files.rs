@@ -100,8 +100,8 @@ impl KeyFileKeeper {
         self.failed.retain(|_, retry_ns| now_ns < *retry_ns);
         for id in node.keyspace.held_ids() {
             let partition = node.keyspace.lock(id);
-            let may_merge = |db: &u8| partition.has_cold_keys(*db) && !self.failed.contains_key(&(id, *db));
-            let merge = |db: u8| Some((partition.key_files(db)?.len(), id, db, partition.merged_bytes(db)?));
+            let may_merge = |db: &u8| partition.db(*db).has_cold_keys() && !self.failed.contains_key(&(id, *db));
+            let merge = |db: u8| Some((partition.db(db).key_files()?.len(), id, db, partition.merged_bytes(db)?));
             due.extend(partition.used_dbs().filter(may_merge).filter_map(merge));
         }
         due.sort_unstable();
@@ -192,7 +192,7 @@ impl Node {
         let mut stats = KeyFileStats::default();
         for id in self.keyspace.held_ids() {
             let partition = self.keyspace.lock(id);
-            for (db, files) in partition.used_dbs().filter_map(|db| Some((db, partition.key_files(db)?))) {
+            for (db, files) in partition.used_dbs().filter_map(|db| Some((db, partition.db(db).key_files()?))) {
                 stats.file_count += files.len() as u64;
                 let bytes = files.iter().map(|file| file.held.listed.bytes).sum();
                 (stats.bytes, stats.largest_bytes) = (stats.bytes + bytes, stats.largest_bytes.max(bytes));
@@ -219,9 +219,9 @@ impl Node {
         self.keyspace.held_ids().find_map(|id| {
             let partition = self.keyspace.lock(id);
             let is_intact = |db: &u8| {
-                partition.key_files(*db).is_some_and(|files| !files.iter().any(|file| file.held.is_suspect()))
+                partition.db(*db).key_files().is_some_and(|files| !files.iter().any(|file| file.held.is_suspect()))
             };
-            partition.used_dbs().filter(|db| partition.has_cold_keys(*db)).find(is_intact).map(|db| (id, db, 0))
+            partition.used_dbs().filter(|db| partition.db(*db).has_cold_keys()).find(is_intact).map(|db| (id, db, 0))
         })
     }
 
@@ -254,7 +254,7 @@ impl Node {
             Some((_, _, true)) => tracing::error!("{damage}; the keys in that part of the file cannot be read"),
             found => {
                 tracing::error!("{damage}; writing a new checkpoint");
-                found.inspect(|(id, db, _)| self.keyspace.lock(*id).forget_changes(*db));
+                found.inspect(|(id, db, _)| self.keyspace.lock(*id).db_mut(*db).forget_changes());
             }
         }
     }
@@ -263,9 +263,10 @@ impl Node {
     fn database_of_key_file(&self, path: &str) -> Option<(PartitionId, u8, bool)> {
         let id = partition_of_key_file(path)?;
         let partition = self.keyspace.lock(id);
-        let has_it =
-            |db: &u8| partition.key_files(*db).is_some_and(|files| files.iter().any(|file| file.held.path() == path));
-        partition.used_dbs().find(has_it).map(|db| (id, db, partition.has_cold_keys(db)))
+        let has_it = |db: &u8| {
+            partition.db(*db).key_files().is_some_and(|files| files.iter().any(|file| file.held.path() == path))
+        };
+        partition.used_dbs().find(has_it).map(|db| (id, db, partition.db(db).has_cold_keys()))
     }
 
     /// Does the next merge that is due in a database. Returns whether it did.
@@ -278,7 +279,7 @@ impl Node {
         let mut dbs = Vec::new();
         for id in self.keyspace.held_ids() {
             let partition = self.keyspace.lock(id);
-            let has_several = |db: &u8| partition.key_files(*db).is_some_and(|files| 1 < files.len());
+            let has_several = |db: &u8| partition.db(*db).key_files().is_some_and(|files| 1 < files.len());
             dbs.extend(partition.used_dbs().filter(has_several).map(|db| (id, db)));
         }
         dbs

@@ -642,7 +642,7 @@ impl Node {
     /// Whether a value of `db` can leave memory, whole or in pages.
     fn can_spill(&self, partition: &Partition, db: u8, entry: &EntryRef<'_>) -> bool {
         (partition.is_spillable(entry) || self.bytes_to_page(db, entry).is_some())
-            && !partition.leaves_with_key(db, entry)
+            && !partition.db(db).leaves_with_key(entry)
     }
 
     /// A search for the victims of a limit, if its policy has any.
@@ -748,7 +748,10 @@ impl Node {
                 MutexGuard::bump(&mut partition);
             }
             let Some(key) = search.confirm(&partition, victim) else { continue };
-            if partition.find(db, &key).is_some_and(|place| partition.index(db).entry(place).kind() == Kind::Queue) {
+            if partition
+                .find_resident(db, &key)
+                .is_some_and(|place| partition.index(db).entry(place).kind() == Kind::Queue)
+            {
                 queues.push((db, key));
             } else {
                 freed += self.spill_one(&mut partition, db, &key, now);
@@ -787,7 +790,7 @@ impl Node {
     /// Spills or pages one value. If it has no home, it is appended to the journal first. Returns the bytes freed, 0 if the
     /// journal is full.
     pub(crate) fn spill_one(&self, partition: &mut Partition, db: u8, key: &[u8], now: TimeMs) -> u64 {
-        let Some(place) = partition.find(db, key) else { return 0 };
+        let Some(place) = partition.find_resident(db, key) else { return 0 };
         if let Some(bytes) = self.page_victim(partition, db, key, place) {
             return bytes;
         }

@@ -28,8 +28,8 @@ use blobs::Store;
 use env::{Clock, DirLock, Disk, Entropy, LockError, ReadMode};
 use journal::{Journal, Offline, Position, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
-use keyspace::key_file::{self, Cause, HeldFile, KeyStore, OnDamage, Refusal};
-use keyspace::pieces::PieceLimits;
+use keyspace::database::PieceLimits;
+use keyspace::key_file::{self, Cause, HeldFile, KeyStore, OnDamage};
 use keyspace::replay::finish_restart;
 use keyspace::shard::share::Selection;
 use keyspace::{Keyspace, PHYSICAL_DB_COUNT, Partition};
@@ -332,7 +332,7 @@ pub(crate) fn read_data(
         for (id, db) in
             keyspace.ids().flat_map(|id| (0..PHYSICAL_DB_COUNT).map(move |db| (id, db))).filter(|_| is_salvaged)
         {
-            keyspace.lock(id).forget_changes(db);
+            keyspace.lock(id).db_mut(db).forget_changes();
         }
         if has_discarded { crate::inspect::salvage_values(disk, &keyspace) } else { Ok(()) }
     };
@@ -573,8 +573,8 @@ fn load_checkpoint(
 pub(crate) fn into_open_error(cause: Cause, path: &str) -> OpenError {
     match cause {
         Cause::Io(error) => io_error("read", path, error),
-        Cause::Refused(Refusal::Damaged(damage)) => corrupt(path, damage.offset, damage.what),
-        Cause::Refused(Refusal::Format(format)) => OpenError::Format { file: path.to_owned(), format },
+        Cause::Refused(key_file::Refusal::Damaged(damage)) => corrupt(path, damage.offset, damage.what),
+        Cause::Refused(key_file::Refusal::Format(format)) => OpenError::Format { file: path.to_owned(), format },
     }
 }
 

@@ -10,8 +10,9 @@
 use crate::node::Node;
 use base::{PartitionId, TimeMs};
 use env::Clock;
+use keyspace::database::bytes_to_page;
 use keyspace::index::entry::Entry;
-use keyspace::partition::{PageCursor, bytes_to_page};
+use keyspace::partition::PageCursor;
 use keyspace::{Keyspace, Kind, Partition};
 use parking_lot::Mutex;
 use values::pages::PageWriter;
@@ -97,7 +98,7 @@ impl Node {
             }
         }
         // Reads can bring in collections faster than they are converted.
-        (partition.is_paging(db, key) || !has_home || !self.throttles_writes()).then_some(0)
+        (partition.db(db).is_paging(key) || !has_home || !self.throttles_writes()).then_some(0)
     }
 
     /// The memory that the running conversion will free. `None` if none is running.

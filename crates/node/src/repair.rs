@@ -326,8 +326,10 @@ impl Node {
                     }
                 };
                 // A key file that cannot be read is reported by itself, and its keys keep their segments.
-                let with_cold =
-                    partition.has_cold_values_in(db, segment.0).then(|| partition.scan(db, cursor, 0, &mut examine));
+                let with_cold = partition
+                    .db(db)
+                    .has_cold_values_in(segment.0)
+                    .then(|| partition.db(db).scan(cursor, 0, &mut examine));
                 cursor = with_cold.and_then(Result::ok).unwrap_or_else(|| partition.index(db).scan(cursor, examine));
                 if cursor == 0 {
                     break;

@@ -19,7 +19,7 @@ use engine::route::Route;
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::Event;
-use keyspace::partition::has_expired;
+use keyspace::database::has_expired;
 use values::hash::{Field, Hash};
 
 const READ: Spec = Spec {

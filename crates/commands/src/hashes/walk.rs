@@ -19,7 +19,7 @@ use engine::route::Route;
 use engine::slices::{self, PutField, SliceCursor};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::Touches;
-use keyspace::partition::has_expired;
+use keyspace::database::has_expired;
 use std::collections::HashSet;
 use values::hash::{Field, Hash};
 use wire::reply::{Protocol, Reply};

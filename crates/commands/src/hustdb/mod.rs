@@ -35,7 +35,7 @@ use engine::help::{HELP, help};
 use engine::route::{Data, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{Dbs, KeyUse, Touches};
-use keyspace::partition::has_expired;
+use keyspace::database::has_expired;
 use keyspace::record::annotations::{ELEMENT_VERSION_MAX, Element, version_after};
 use keyspace::{Event, Kind, Tx};
 use std::borrow::Cow;

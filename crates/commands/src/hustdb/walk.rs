@@ -29,8 +29,8 @@ use engine::error::Error;
 use engine::route::{Dispatch, Merge, Route};
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{Dbs, Touches};
+use keyspace::database::{Window, has_expired};
 use keyspace::index::entry::{EntryRef, Stored};
-use keyspace::partition::{Window, has_expired};
 use keyspace::record::annotations::decode_version;
 use keyspace::{Kind, Partition, Share, Spilled, Value};
 use std::ops::{ControlFlow, Range};
@@ -352,8 +352,8 @@ fn walk_partition(
             if found.is_full() {
                 return Ok(());
             }
-            let window = partition.window(db, at.cursor, WINDOW_COUNT)?;
-            let records = &partition.window_beside(annotations_db(db), &window)?;
+            let window = partition.db(db).window(at.cursor, WINDOW_COUNT)?;
+            let records = &partition.db(annotations_db(db)).window_beside(&window)?;
             walk_window(&Look { partition, db, records, expiry_cutoff }, &window, readable, at, found, wanted);
             if !wanted.is_empty() {
                 return Ok(());
@@ -438,7 +438,7 @@ fn with_table<R>(
     let physical = partition.physical(db);
     let entry = partition.index(physical).entry(partition.find(physical, tb).expect("it was just found"));
     let is_asked_for = kind.is_none_or(|kind| kind == letter(entry.kind()).as_bytes());
-    let records = &partition.window_at(annotations_db(physical), order_of(tb).0)?;
+    let records = &partition.db(annotations_db(physical)).window_at(order_of(tb).0)?;
     Ok(is_asked_for.then(|| look(&Look { partition, db: physical, records, expiry_cutoff }, &entry)))
 }
 

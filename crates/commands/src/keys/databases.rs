@@ -106,7 +106,7 @@ fn db_size(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.tx.load_all_due();
     let (now, mut count) = (call.horizon_of_counts(), 0);
     let _ = call.tx.each_partition(PartitionId(0), |partition, db| {
-        count += partition.key_count(db, now);
+        count += partition.db(db).key_count(now);
         ControlFlow::<()>::Continue(())
     });
     call.reply.count(count);

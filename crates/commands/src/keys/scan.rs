@@ -24,8 +24,8 @@ use engine::route::{Cursor, Dispatch, Merge, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::Touches;
 use keyspace::Partition;
+use keyspace::database::has_expired;
 use keyspace::index::entry::EntryRef;
-use keyspace::partition::has_expired;
 use std::ops::ControlFlow;
 use values::table::CURSOR_BITS;
 use wire::args::Args;
@@ -235,7 +235,7 @@ impl<F: FnMut(&EntryRef<'_>)> KeyScan<F> {
     /// Scans `partition`. Returns `Break` with the cursor for the next call if this one has seen enough.
     pub(crate) fn step_through(&mut self, partition: &Partition, db: u8) -> ControlFlow<Result<u64, Error>> {
         let base = u64::from(partition.id().0) << CURSOR_BITS;
-        if partition.entry_count(db) == 0 {
+        if partition.db(db).entry_count() == 0 {
             self.point = 0;
             return ControlFlow::Continue(());
         }
@@ -251,7 +251,7 @@ impl<F: FnMut(&EntryRef<'_>)> KeyScan<F> {
                 }
             };
             self.point = match self.among {
-                Among::Keys => match partition.scan(db, self.point, left_count, examine) {
+                Among::Keys => match partition.db(db).scan(self.point, left_count, examine) {
                     Ok(next) => next,
                     Err(error) => return ControlFlow::Break(Err(error.into())),
                 },
@@ -315,7 +315,7 @@ fn keys(call: &mut Call<'_>) -> Result<Flow, Error> {
     let Call { tx, reply, .. } = call;
     let (mark, mut count) = (reply.mark(), 0);
     let walked = tx.each_partition(PartitionId(0), |partition, db| {
-        let listed = partition.each_entry(db, |entry| {
+        let listed = partition.db(db).each_entry(|entry| {
             if !has_expired(entry.expires(), now) && fits(pattern, entry.key()) {
                 reply.bulk(entry.key());
                 count += 1;
@@ -332,7 +332,7 @@ fn keys(call: &mut Call<'_>) -> Result<Flow, Error> {
 pub(crate) fn key_counts(call: &mut Call<'_>) -> Vec<usize> {
     let mut counts = Vec::new();
     let _ = call.tx.each_partition(PartitionId(0), |partition, db| {
-        counts.push(partition.entry_count(db));
+        counts.push(partition.db(db).entry_count());
         ControlFlow::<()>::Continue(())
     });
     counts
@@ -367,8 +367,7 @@ fn draw(call: &mut Call<'_>, counts: &[usize], total: usize, random: &mut Random
     let (now, id) = (call.expiry_cutoff(), partition_at(counts, random.below(total))?);
     let drawn = call.tx.each_partition(id, |partition, db| {
         let mut keys = Vec::new();
-        let sampled = partition.each_sample(
-            db,
+        let sampled = partition.db(db).each_sample(
             1,
             || random.draw(),
             |entry| {
@@ -407,7 +406,7 @@ mod tests {
         assert_eq!(partition_at(&[], 0), None);
     }
 
-    use keyspace::partition::Stamp;
+    use keyspace::database::Stamp;
     use keyspace::{Home, Keyspace};
     use std::collections::BTreeSet;
 

@@ -7,7 +7,7 @@
 
 use crate::streams::dump::{taken, taken_producers};
 use base::TimeMs;
-use keyspace::partition::has_expired;
+use keyspace::database::has_expired;
 use keyspace::{Kind, Stop, Tx};
 use rdb::{Object, Part, StreamEntry, StreamState};
 use values::effect::FilterChange;

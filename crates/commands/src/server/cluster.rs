@@ -20,7 +20,7 @@ use engine::help::{HELP, help};
 use engine::refuse;
 use engine::route::{Data, Dispatch, Route};
 use engine::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
-use keyspace::partition::has_expired;
+use keyspace::database::has_expired;
 use std::ops::ControlFlow;
 use wire::reply::{Protocol, Reply};
 
@@ -313,7 +313,7 @@ fn each_key(call: &mut Call<'_>, slot: u16, mut show: impl FnMut(&[u8]) -> bool)
     let id = PartitionId((u32::from(slot) * u32::from(partition_count) / u32::from(SLOT_COUNT)) as u16);
     let listed = call.tx.each_partition(id, |partition, db| {
         let mut wants_more = true;
-        ControlFlow::Break(partition.each_entry(db, |entry| {
+        ControlFlow::Break(partition.db(db).each_entry(|entry| {
             if wants_more && slot_of(entry.key()) == slot && !has_expired(entry.expires(), now) {
                 wants_more = show(entry.key());
             }

@@ -218,7 +218,7 @@ fn prefixes(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut outliers = BinaryHeap::<Reverse<(usize, Vec<u8>)>>::new();
     let walked = call.tx.each_partition(PartitionId(0), |partition, db| {
         // The same share of each partition: keys with a hash tag in common are in one.
-        let count = if is_sample { (partition.entry_count(db) * samples).div_ceil(key_count) } else { usize::MAX };
+        let count = if is_sample { (partition.db(db).entry_count() * samples).div_ceil(key_count) } else { usize::MAX };
         let mut walk = KeyScan::new(0, Among::Keys, count, now, |entry| {
             if !readable.contains(entry.key()) {
                 return;

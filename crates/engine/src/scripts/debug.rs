@@ -462,10 +462,10 @@ impl KeySource<'_> {
         let begin = begin_at(self.moment, db, true);
         let mut tx = Tx::begin(self.engine.keyspace, self.engine.journal, &[], begin, &mut spare);
         let walked = tx.each_partition(PartitionId(0), |partition, physical| {
-            if COPIED_COUNT_MAX < keys.len() + partition.entry_count(physical) {
+            if COPIED_COUNT_MAX < keys.len() + partition.db(physical).entry_count() {
                 return ControlFlow::Break(TOO_MUCH);
             }
-            let listed = partition.each_entry(physical, |entry| keys.push(entry.key().to_vec()));
+            let listed = partition.db(physical).each_entry(|entry| keys.push(entry.key().to_vec()));
             if listed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(Error::Unreadable) }
         });
         self.seen.reveal(tx.commit(&mut Vec::new()).revealed);

@@ -1,6 +1,7 @@
 //! Rebuilds a value from the pieces in which a checkpoint has it.
 
-use crate::partition::{Partition, Stamp};
+use crate::database::Stamp;
+use crate::partition::Partition;
 use base::{PartitionId, Reader, TimeMs, Truncated, Version};
 use values::effect::{Effect, HashChange, NAMELESS};
 use values::home::Home;

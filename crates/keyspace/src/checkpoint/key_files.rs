@@ -1,10 +1,11 @@
 //! Gives a partition the key files that its root lists. Small files are loaded at once.
 
 use super::{Loaded, restore};
+use crate::database::Mark;
 use crate::key_file::{
     Checked, ENTRY_BYTES_TYPICAL, FileError, HeldFile, KeyFile, KeyStore, Merge, Totals, can_be_cold,
 };
-use crate::partition::{Mark, Partition};
+use crate::partition::Partition;
 use std::sync::Arc;
 use values::hasher::Keyed;
 
@@ -34,7 +35,7 @@ pub fn load_key_files(
         let is_searchable = list.is_searchable();
         let bytes: u64 = list.files.iter().map(|file| file.bytes).sum();
         let is_prompt = bytes <= PROMPT_BYTES_MAX && totals.loaded_bytes() < room_bytes;
-        let root_keys = partition.resident_keys(list.db);
+        let root_keys = partition.db(list.db).resident_keys();
         let is_cold = is_searchable && can_be_cold(list.db) && !is_prompt;
         if !is_cold {
             room_bytes = room_bytes.saturating_sub(totals.loaded_bytes());

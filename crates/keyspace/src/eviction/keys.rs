@@ -7,10 +7,10 @@
 //!
 //! Deliberately not here: the memory limit.
 
+use crate::database::PieceLimits;
 use crate::index::access::AccessClock;
 use crate::key_file::{Merge, can_be_cold};
-use crate::partition::{Partition, Pass};
-use crate::pieces::PieceLimits;
+use crate::partition::Partition;
 use crate::shard::Keyspace;
 use base::{PartitionId, TimeMs};
 use std::io;
@@ -44,12 +44,12 @@ impl Partition {
     /// The memory of the entries of `db` and of its notes.
     fn evictable_bytes(&self, db: u8) -> usize {
         let entry_bytes = if self.index(db).is_empty() { 0 } else { self.index(db).value_bytes() };
-        entry_bytes + self.note_bytes(db)
+        entry_bytes + self.db(db).note_bytes()
     }
 
     /// The databases whose keys may leave memory.
     fn evictable_dbs(&self, key_count_min: usize) -> impl Iterator<Item = u8> {
-        let is_worth = move |db: &u8| self.has_cold_keys(*db) || key_count_min <= self.index(*db).len();
+        let is_worth = move |db: &u8| self.db(*db).has_cold_keys() || key_count_min <= self.index(*db).len();
         self.used_dbs().filter(|db| can_be_cold(*db) && 0 < self.evictable_bytes(*db)).filter(is_worth)
     }
 
@@ -145,7 +145,7 @@ impl Keyspace {
     /// Returns whether no key of the database is left in memory.
     fn evict_unchanged(&self, id: PartitionId, db: u8) -> bool {
         let mut partition = self.lock(id);
-        partition.resident_keys(db).iter().for_each(|key| partition.evict_key(db, key));
+        partition.db(db).resident_keys().iter().for_each(|key| partition.evict_key(db, key));
         self.account_memory(&mut partition);
         partition.index(db).is_empty()
     }
@@ -157,19 +157,19 @@ impl Keyspace {
     pub fn write_changes(&self, id: PartitionId, db: u8, eviction: &Eviction<'_>) -> io::Result<()> {
         let Some(store) = self.key_store().filter(|store| store.is_enabled()) else { return Ok(()) };
         let Some(turn) = store.try_lock_passes(id) else { return Ok(()) };
-        let Some(mut pass) = Pass::for_eviction(&mut self.lock(id), db, eviction.pieces, eviction.now) else {
+        let Some(mut pass) = self.lock(id).begin_eviction_pass(db, eviction.pieces, eviction.now) else {
             return Ok(());
         };
         let written = loop {
-            let is_left = pass.step(&mut self.lock(id), None);
+            let is_left = self.lock(id).continue_pass(&mut pass, None);
             match pass.write(store, is_left) {
                 Ok(()) if is_left => (eviction.between_steps)(),
                 done => break done,
             }
         };
         let mut partition = self.lock(id);
-        pass.end(&mut partition, written.is_ok());
-        let is_behind = partition.key_files(db).is_some_and(|files| FILE_COUNT_MAX <= files.len());
+        partition.end_pass(pass, written.is_ok());
+        let is_behind = partition.db(db).key_files().is_some_and(|files| FILE_COUNT_MAX <= files.len());
         drop((partition, turn));
         if is_behind {
             let must_stop = || {
@@ -188,7 +188,9 @@ impl Keyspace {
         let ids: Vec<PartitionId> = self.held_ids().collect();
         let drop_in = |id: &PartitionId| {
             let (mut partition, wanted, mut freed) = (self.lock(*id), bytes.div_ceil(ids.len() as u64) as usize, 0);
-            for file in partition.used_dbs().filter_map(|db| partition.key_files(db)).flat_map(|files| files.iter()) {
+            for file in
+                partition.used_dbs().filter_map(|db| partition.db(db).key_files()).flat_map(|files| files.iter())
+            {
                 freed += file.drop_summaries(wanted.saturating_sub(freed), random);
             }
             self.account_memory(&mut partition);
@@ -204,13 +206,15 @@ impl Keyspace {
     pub fn load_keys(&self, id: PartitionId, db: u8, cursor: u64) -> Result<u64, ReadError> {
         let (files, points) = {
             let mut partition = self.lock(id);
-            while let count = partition.entry_count(db)
+            while let count = partition.db(db).entry_count()
                 && partition.reserve(db, count, LOADED_PER_LOCK)
             {
                 parking_lot::MutexGuard::bump(&mut partition);
             }
-            let Some(files) = partition.key_files(db).filter(|_| partition.has_cold_keys(db)) else { return Ok(0) };
-            (files.clone(), partition.points_at(db, cursor, LOADED_PER_LOCK))
+            let Some(files) = partition.db(db).key_files().filter(|_| partition.db(db).has_cold_keys()) else {
+                return Ok(0);
+            };
+            (files.clone(), partition.db(db).points_at(cursor, LOADED_PER_LOCK))
         };
         let (mut merge, mut bytes, mut ends) = (Merge::of_ranks(&files, points.ranks())?, Vec::new(), Vec::new());
         while let Some(merged) = merge.next_entry()? {
@@ -218,7 +222,7 @@ impl Keyspace {
             ends.push((merged.hash, bytes.len()));
         }
         let (mut partition, mut start) = (self.lock(id), 0);
-        if !partition.key_files(db).is_some_and(|now| std::sync::Arc::ptr_eq(now, &files)) {
+        if !partition.db(db).key_files().is_some_and(|now| std::sync::Arc::ptr_eq(now, &files)) {
             drop(partition);
             return self.load_keys(id, db, cursor);
         }

@@ -71,7 +71,7 @@ impl Rule {
     }
 
     fn cold_count(self, partition: &Partition, db: u8) -> usize {
-        partition.cold(db).map_or(0, |cold| match self.scope {
+        partition.db(db).cold().map_or(0, |cold| match self.scope {
             Scope::Values => 0,
             Scope::Keys | Scope::Database(_) => cold.key_count as usize,
             Scope::ExpiringKeys => cold.expiring_count as usize,
@@ -117,13 +117,13 @@ impl Rule {
         let candidate_count = self.candidate_count(partition, db);
         let mut sample = Sample::default();
         if self.scope == Scope::ExpiringKeys && prefers_deadlines(partition, db, candidate_count, mixed(random)) {
-            partition.sample_expiring(db, count, random, |entry| sample.add(offer(&entry)));
+            partition.db(db).sample_expiring(count, random, |entry| sample.add(offer(&entry)));
             if 0 < sample.found_count {
                 return sample;
             }
         }
         let reads_files = 0 < self.cold_count(partition, db);
-        let key_count = if reads_files { partition.entry_count(db) } else { index.len() };
+        let key_count = if reads_files { partition.db(db).entry_count() } else { index.len() };
         let window_count = (count * key_count / candidate_count.max(1)).min(self.seen_count_max(count));
         // A quota refuses writes if nothing is found, so no number of queues may hide a key.
         let queue_count =
@@ -135,10 +135,13 @@ impl Rule {
             && sample.seen_count < self.seen_count_max(count) + if sample.found_count == 0 { queue_count } else { 0 }
             && passed_points < POINT_END
         {
-            partition.prefetch_buckets(db, cursor, 1);
+            partition.index(db).prefetch_buckets(cursor, 1);
             let each = |entry: EntryRef<'_>| sample.add(offer(&entry));
-            let next =
-                if reads_files { partition.scan(db, cursor, window_count, each) } else { Ok(index.scan(cursor, each)) };
+            let next = if reads_files {
+                partition.db(db).scan(cursor, window_count, each)
+            } else {
+                Ok(index.scan(cursor, each))
+            };
             // The keys of a file that cannot be read cannot be deleted either.
             let Ok(next) = next else { break };
             passed_points += if next == 0 { POINT_END } else { next } - cursor;
@@ -152,7 +155,7 @@ impl Rule {
 /// is done for their part of the samples.
 fn prefers_deadlines(partition: &Partition, db: u8, expiring_count: usize, random: u64) -> bool {
     let resident_count = partition.index(db).expiring_count();
-    partition.entry_count(db).checked_div(expiring_count).is_some_and(|keys_per_candidate| {
+    partition.db(db).entry_count().checked_div(expiring_count).is_some_and(|keys_per_candidate| {
         SPARSE_DIVISOR.max(resident_count / DEADLINES_PER_SAMPLE) <= keys_per_candidate
             && random as usize % expiring_count < resident_count
     })

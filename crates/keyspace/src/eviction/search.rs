@@ -120,7 +120,7 @@ impl Search<'_> {
         if let Some(place) = partition.index(db).find_where(hash, |_| true) {
             return confirm(partition.index(db).entry(place));
         }
-        if self.rule.deletes() { partition.copy_cold(db, hash)?.iter().find_map(confirm) } else { None }
+        if self.rule.deletes() { partition.db(db).copy_cold(hash)?.iter().find_map(confirm) } else { None }
     }
 
     /// Evicts a victim in a transaction that has its partition, if it is [confirmed](Search::confirm). Returns whether it did.

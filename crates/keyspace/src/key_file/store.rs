@@ -128,7 +128,7 @@ impl KeyStore {
         self.is_enabled.load(Ordering::Acquire)
     }
 
-    /// Waits until no [pass](crate::partition::Pass) runs in a partition, and keeps others from beginning. Take it before the
+    /// Waits until no [pass](crate::database::Pass) runs in a partition, and keeps others from beginning. Take it before the
     /// partition's lock.
     pub fn lock_passes(&self, id: PartitionId) -> MutexGuard<'_, ()> {
         self.passes[id.index()].lock()

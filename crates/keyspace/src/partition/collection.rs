@@ -1,7 +1,7 @@
 //! Changing a collection in place, whatever its type: the first element creates the key, removing the last one deletes
 //! it.
 
-use super::{Expiring, Partition, Stamp, next_field_expiry};
+use super::{Partition, Stamp};
 use crate::index::entry::{Meta, Payload, Stored};
 use base::{TimeMs, Version};
 use values::hasher::hash_bytes;
@@ -37,18 +37,9 @@ impl Partition {
             }
             _ => return R::default(),
         };
-        let this = &mut self.dbs[usize::from(db)];
-        this.forget_home(place);
-        let (result, before, after, emptied) = this.index.change_value(place, |value| {
-            let before = next_field_expiry(value);
-            let result = change(value);
-            (result, before, next_field_expiry(value), value.is_empty_collection())
-        });
-        if before != after {
-            this.set_deadline(hash_bytes(key), Expiring::Fields, before, after);
-        }
+        let (result, emptied) = self.db_mut(db).change_collection(key, place, change);
         if !new {
-            self.mark(db, place, stamp);
+            self.db_mut(db).mark(place, stamp);
         }
         if emptied && !self.is_settling(db, key, stamp.version) {
             self.delete(db, key, stamp);
@@ -103,8 +94,6 @@ impl Partition {
     /// Removes a key and returns its value, which must be a collection.
     pub(crate) fn take_value(&mut self, db: u8, key: &[u8]) -> Option<Box<Value>> {
         let place = self.find(db, key)?;
-        let this = &mut self.dbs[usize::from(db)];
-        this.forget(hash_bytes(key), place);
-        this.index.remove(place)
+        self.db_mut(db).take(hash_bytes(key), place)
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariant: inverse effects add before they remove, so the collection is never empty in between.
 
-use super::{Db, Partition, Stamp, has_expired};
+use super::{Database, Partition, Stamp, has_expired};
 use crate::index::entry::Stored;
 use base::{Reader, TimeMs};
 use smallvec::SmallVec;
@@ -209,46 +209,43 @@ fn put_elements(out: &mut Vec<u8>, db: u8, key: &[u8], list: &List, change: &Lis
     }
 }
 
-impl Db {
-    /// Begins a large removal by moving whole chunks, blocks or groups out of the value, so that they need not be copied. Returns what
-    /// restores them, how many elements they have, and the effect that removes the rest.
-    pub(super) fn detach_removed<'e>(
-        &mut self,
-        place: Place,
-        effect: &Effect<'e>,
-    ) -> Option<(Inverse, u64, Effect<'e>)> {
-        let Stored::Boxed(value) = self.index.entry(place).stored() else { return None };
-        let is_large = match (value, effect) {
-            (Value::List(list), Effect::List { change: ListChange::Trim { front, back }, .. }) => {
-                DETACHED_BYTES_MIN <= (list.expanded_bytes() / list.len()).max(1) * (front + back) as usize
-            }
-            (
-                Value::Stream(_),
-                Effect::Stream { change: StreamChange::Trim { .. } | StreamChange::RemoveGroup { .. }, .. },
-            ) => true,
-            _ => false,
-        };
-        if !is_large {
-            return None;
+/// Begins a large removal by moving whole chunks, blocks or groups out of the value, so that they need not be copied. Returns what
+/// restores them, how many elements they have, and the effect that removes the rest.
+pub(super) fn detach_removed<'e>(
+    database: &mut Database,
+    place: Place,
+    effect: &Effect<'e>,
+) -> Option<(Inverse, u64, Effect<'e>)> {
+    let Stored::Boxed(value) = database.index().entry(place).stored() else { return None };
+    let is_large = match (value, effect) {
+        (Value::List(list), Effect::List { change: ListChange::Trim { front, back }, .. }) => {
+            DETACHED_BYTES_MIN <= (list.expanded_bytes() / list.len()).max(1) * (front + back) as usize
         }
-        if value.kind() == Kind::List {
-            self.abort_pieces(values::hasher::hash_bytes(effect.key()?));
-        }
-        self.forget_home(place);
-        self.index.change_value(place, |value| match (value, effect) {
-            (Value::List(list), &Effect::List { key, change: ListChange::Trim { front, back } }) => {
-                let ends = [list.detach(End::Front, front as usize), list.detach(End::Back, back as usize)];
-                let [at_front, at_back] = [&ends[0], &ends[1]].map(|end| end.len() as u64);
-                let change = ListChange::Trim { front: front - at_front, back: back - at_back };
-                Some((Inverse::ListEnds(Box::new(ends)), at_front + at_back, Effect::List { key, change }))
-            }
-            (Value::Stream(stream), Effect::Stream { change, .. }) => {
-                let (saved, count) = stream.detach(change)?;
-                Some((Inverse::Stream(Box::new(saved)), count, effect.clone()))
-            }
-            _ => None,
-        })
+        (
+            Value::Stream(_),
+            Effect::Stream { change: StreamChange::Trim { .. } | StreamChange::RemoveGroup { .. }, .. },
+        ) => true,
+        _ => false,
+    };
+    if !is_large {
+        return None;
     }
+    if value.kind() == Kind::List {
+        database.abort_pieces(values::hasher::hash_bytes(effect.key()?));
+    }
+    database.change_value(place, |value| match (value, effect) {
+        (Value::List(list), &Effect::List { key, change: ListChange::Trim { front, back } }) => {
+            let ends = [list.detach(End::Front, front as usize), list.detach(End::Back, back as usize)];
+            let [at_front, at_back] = [&ends[0], &ends[1]].map(|end| end.len() as u64);
+            let change = ListChange::Trim { front: front - at_front, back: back - at_back };
+            Some((Inverse::ListEnds(Box::new(ends)), at_front + at_back, Effect::List { key, change }))
+        }
+        (Value::Stream(stream), Effect::Stream { change, .. }) => {
+            let (saved, count) = stream.detach(change)?;
+            Some((Inverse::Stream(Box::new(saved)), count, effect.clone()))
+        }
+        _ => None,
+    })
 }
 
 impl Partition {

@@ -36,9 +36,8 @@ impl Partition {
     /// Moving bodies changes nothing that a client can see, so the key keeps its version.
     fn move_bodies(&mut self, db: u8, key: &[u8], change: &QueueChange<'_>) {
         let Some(place) = self.find_resident(db, key) else { return };
-        let index = &mut self.dbs[usize::from(db)].index;
-        if index.entry(place).is_boxed() {
-            index.change_value(place, |value| {
+        if self.index(db).entry(place).is_boxed() {
+            self.db_mut(db).change_value(place, |value| {
                 if let Value::Queue(queue) = value {
                     change.apply(queue);
                 }

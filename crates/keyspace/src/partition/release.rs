@@ -5,7 +5,8 @@
 //! Invariant: the images that are written here have version 0, so a replay never adopts one. They may hold changes that are not
 //! committed yet.
 
-use super::{Applied, Partition, Stamp, bytes_to_page};
+use super::{Applied, Partition, Stamp};
+use crate::database::{ImageWriter, bytes_to_page};
 use crate::index::entry::Payload;
 use base::{TimeMs, Truncated, Version};
 use std::sync::Arc;
@@ -35,8 +36,8 @@ impl Partition {
             return false;
         }
         if let Some(journal) = self.pager.writable_journal().filter(|_| entry.home() == Home::NONE).cloned() {
-            let now = self.pager.headroom().now();
-            self.write_image(db, place, Version(0), &journal, now);
+            let writer = ImageWriter { journal: &journal, partition: self.id, db, time: self.pager.headroom().now() };
+            self.db_mut(db).write_image(place, Version(0), &writer);
         }
         // What earlier commands have removed may take long to free.
         let garbage_count = self.garbage.len();
@@ -105,7 +106,8 @@ impl Partition {
             loop {
                 let mut keys = Vec::new();
                 cursor = self.index(db).scan(cursor, |entry| {
-                    let can_go = (entry.is_boxed() || self.is_spillable(&entry)) && !self.leaves_with_key(db, &entry);
+                    let can_go =
+                        (entry.is_boxed() || self.is_spillable(&entry)) && !self.db(db).leaves_with_key(&entry);
                     keys.extend(can_go.then(|| entry.key().to_vec()));
                 });
                 for key in keys {

@@ -13,7 +13,7 @@ use journal::Position;
 use values::error::Stop;
 use values::home::Home;
 use values::pages::{PageId, PageRange, PageWriter, catch_unreadable};
-use values::value::{Kind, Value};
+use values::value::Value;
 
 /// The bytes that one step moves into the pages of a paged collection.
 const STEP_BYTES: usize = 128 << 10;
@@ -39,10 +39,10 @@ impl Partition {
         }
     }
 
-    /// The version of a key. `None` if it does not exist, or is from a checkpoint that shows it at no single version.
+    /// The version of a key. `None` if it is not in memory, or is from a checkpoint that shows it at no single version.
     pub fn exact_version(&self, db: u8, key: &[u8]) -> Option<Version> {
         let is_fuzzy = self.settling.contains_key(&(db, key.to_vec()));
-        self.find(db, key).filter(|_| !is_fuzzy).map(|place| self.index(db).entry(place).version())
+        self.find_resident(db, key).filter(|_| !is_fuzzy).map(|place| self.index(db).entry(place).version())
     }
 
     /// The pages that need a record at a selected position, each with that position. It is their home, or the base of their delta.
@@ -99,29 +99,20 @@ impl Partition {
 
     /// Does one step of moving the whole collection at `key` into pages. Another conversion in `db` is finished first.
     pub fn page_fully(&mut self, db: u8, key: &[u8], writer: &PageWriter<'_>) -> PagingStep {
-        self.box_string(db, key);
+        if let Some(place) = self.find(db, key) {
+            self.db_mut(db).box_string(place);
+        }
         let Some(is_paged) = self.boxed(db, key).map(Value::is_paged) else { return PagingStep::Impossible };
-        if is_paged && !self.is_paging(db, key) {
+        if is_paged && !self.db(db).is_paging(key) {
             let is_left = self.change_paged(db, key, |value| value.move_to_pages(STEP_BYTES)) == Some(true);
             return if is_left { PagingStep::More } else { PagingStep::Done };
         }
-        if self.dbs[usize::from(db)].conversion.is_some() {
+        if self.db(db).has_conversion() {
             self.continue_paging(db, writer);
             return PagingStep::More;
         }
         let has_begun = self.find(db, key).is_some_and(|place| self.begin_paging(db, place, writer));
         if has_begun { PagingStep::Begun } else { PagingStep::Impossible }
-    }
-
-    /// Gives an inline string the form that can be paged.
-    fn box_string(&mut self, db: u8, key: &[u8]) {
-        let Some(place) = self.find(db, key) else { return };
-        let index = &mut self.dbs[usize::from(db)].index;
-        let entry = index.entry(place);
-        if let (Stored::Inline(bytes), Kind::String) = (entry.stored(), entry.kind()) {
-            let (payload, meta) = (super::string::shared_payload(bytes.to_vec().into()), entry.meta());
-            index.replace(place, payload, &meta);
-        }
     }
 
     /// Has the changed pages whose base is at a selected position written whole.

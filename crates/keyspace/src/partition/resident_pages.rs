@@ -73,7 +73,7 @@ impl Partition {
     /// Calls `change` with the collection at `key`, if it is paged. It must change no element.
     pub(crate) fn change_paged<R>(&mut self, db: u8, key: &[u8], change: impl FnOnce(&mut Value) -> R) -> Option<R> {
         let place = self.paged(db, key).and(self.find_resident(db, key))?;
-        Some(self.dbs[usize::from(db)].index.rearrange_value(place, change))
+        Some(self.db_mut(db).rearrange_value(place, change))
     }
 
     /// One step of the clock that evicts pages. Changed pages are written to the journal first.
@@ -164,10 +164,9 @@ impl Partition {
         for (db, key) in self.paged_keys.clone() {
             let Some(place) = self.paged(db, &key).and(self.find_resident(db, &key)) else { continue };
             // The entry is made anew, because the deadline of its fields may change.
-            let this = &mut self.dbs[usize::from(db)];
-            let meta = this.index.entry(place).meta();
-            this.forget(hash_bytes(&key), place);
-            let mut value = this.index.remove(place).expect("a paged collection is boxed");
+            let this = self.db_mut(db);
+            let meta = this.index().entry(place).meta();
+            let mut value = this.take(hash_bytes(&key), place).expect("a paged collection is boxed");
             let count = value.salvage()?;
             losses.extend((0 < count).then(|| (db, key.to_vec(), count)));
             if matches!(*value, Value::Stream(_) | Value::PagedBytes(_)) || 0 < value.maps()[0].len() {

@@ -25,14 +25,13 @@ impl Partition {
         let Some((place, is_new)) = self.find_stream(db, key, change.creates(), stamp) else {
             return Ok(Applied::default());
         };
-        let this = &mut self.dbs[usize::from(db)];
-        this.forget_home(place);
-        let applied = this.index.change_value(place, |value| match value {
+        let this = self.db_mut(db);
+        let applied = this.change_value(place, |value| match value {
             Value::Stream(stream) => change.apply(stream),
             _ => Applied::default(),
         });
         if !is_new {
-            self.mark(db, place, stamp);
+            self.db_mut(db).mark(place, stamp);
         }
         Ok(applied)
     }

@@ -74,7 +74,7 @@ impl Partition {
             && self.index(db).entry(place).kind() == Kind::String
             && self.patch_boxed(db, place, offset, end, bytes)
         {
-            self.mark(db, place, stamp);
+            self.db_mut(db).mark(place, stamp);
             return Ok(Applied::default());
         }
         let old = place.map(|place| self.index(db).entry(place));
@@ -102,12 +102,11 @@ impl Partition {
     }
 
     fn patch_boxed(&mut self, db: u8, place: Place, offset: usize, end: usize, bytes: &[u8]) -> bool {
-        let this = &mut self.dbs[usize::from(db)];
-        if !matches!(this.index.entry(place).stored(), Stored::Boxed(Value::Bytes(_) | Value::PagedBytes(_))) {
+        let this = self.db_mut(db);
+        if !matches!(this.index().entry(place).stored(), Stored::Boxed(Value::Bytes(_) | Value::PagedBytes(_))) {
             return false;
         }
-        this.forget_home(place);
-        this.index.change_value(place, |value| match value {
+        this.change_value(place, |value| match value {
             Value::Bytes(value) => value.change(|value| {
                 if value.len() < end {
                     value.reserve_exact(capacity_for(end) - value.len());

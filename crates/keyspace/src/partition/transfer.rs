@@ -27,7 +27,7 @@ impl Partition {
         self.finish_paging_of(db, source, stamp.time);
         self.evict_pages_of(db, source, stamp.time);
         let Some(place) = self.find(db, source) else { return Applied::default() };
-        let entry = self.dbs[usize::from(db)].index.entry(place);
+        let entry = self.dbs[usize::from(db)].index().entry(place);
         let mut content = vec![entry.kind() as u8];
         match entry.stored() {
             Stored::Spilled => return Applied::default(),
@@ -71,12 +71,12 @@ impl Partition {
         // The table of its annotations may have been flushed after it.
         self.garbage.iter_mut().rev().take(2).find_map(|garbage| {
             let Garbage::Flushed(flushed) = garbage else { return None };
-            let index = &mut flushed.0.index;
+            let hash = hash_bytes(key);
             let (place, entry) =
-                index.find_entry(hash_bytes(key), key).filter(|(_, entry)| entry.kind() == Kind::Queue)?;
+                flushed.0.index().find_entry(hash, key).filter(|(_, entry)| entry.kind() == Kind::Queue)?;
             let mut own_image = Vec::with_capacity(image.len());
             entry.stored().encode_image(&mut own_image);
-            if own_image == image { index.remove(place) } else { None }
+            if own_image == image { flushed.0.take(hash, place) } else { None }
         })
     }
 

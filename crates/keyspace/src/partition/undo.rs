@@ -16,9 +16,9 @@
 //!
 //! Invariants: a rollback reads nothing from disk. The log is empty while the partition is unlocked.
 
-use super::inverse::Inverse;
+use super::inverse::{Inverse, detach_removed};
 use super::release::SPILLED_BYTES_MIN;
-use super::{Applied, Db, ExpiredCounts, Expiring, Flushed, Garbage, Partition, Stamp, has_expired};
+use super::{Applied, Database, ExpiredCounts, Flushed, Garbage, Partition, Stamp, has_expired};
 use crate::index::entry::{EntryRef, Meta, Payload, Stored};
 use base::{DB_COUNT, TimeMs, Truncated, Version};
 use std::ops::Range;
@@ -84,7 +84,7 @@ enum Saved {
     StreamMap(SavedMap),
     /// The value was being converted into pages. Removing it ends that.
     Converting,
-    Flushed(Box<Db>),
+    Flushed(Box<Database>),
     Swapped([u8; DB_COUNT]),
 }
 
@@ -132,7 +132,7 @@ impl Saved {
         match self {
             Saved::Whole(_, Former::Copied(value, _)) if !value.is_paged() => value.bytes(),
             Saved::Changed(.., inverse) => inverse.heap_bytes(),
-            Saved::Flushed(_) => size_of::<Db>(),
+            Saved::Flushed(_) => size_of::<Database>(),
             _ => 0,
         }
     }
@@ -207,7 +207,7 @@ impl UndoLog {
         }
     }
 
-    pub(super) fn keep_flushed(&mut self, db: u8, flushed: Db) {
+    pub(super) fn keep_flushed(&mut self, db: u8, flushed: Database) {
         self.push(db, &[], Saved::Flushed(Box::new(flushed)));
     }
 }
@@ -295,10 +295,9 @@ impl Partition {
         }
     }
 
-    pub(super) fn discard_db(&mut self, mut db: Db) {
-        // The files can go before the memory is freed.
-        db.filed.iter_mut().for_each(|filed| filed.files = crate::key_file::Files::default());
-        if !db.index.is_empty() || db.filed.is_some() {
+    pub(super) fn discard_db(&mut self, mut db: Database) {
+        db.release_key_files();
+        if !db.index().is_empty() || db.key_files().is_some() {
             self.garbage.push(Garbage::Flushed(Box::new(Flushed(db))));
         }
     }
@@ -316,7 +315,7 @@ impl Partition {
         };
         let is_worth = || is_large() && self.is_spillable(entry);
         (entry.home().is_known() && (matches!(entry.stored(), Stored::Spilled) || is_worth()))
-            .then(|| Former::Spilled(entry.kind(), entry.value_bytes() as u32, self.fields_deadline(db, entry)))
+            .then(|| Former::Spilled(entry.kind(), entry.value_bytes() as u32, self.db(db).fields_deadline(entry)))
     }
 
     /// Returns a function that tells whether a rollback would change the value of a key in place, or leave it without a home.
@@ -338,7 +337,7 @@ impl Partition {
         if self.undo.covers(db, key) {
             return;
         }
-        let Some((_, entry)) = self.dbs[usize::from(db)].index.find_entry(hash_bytes(key), key) else {
+        let Some((_, entry)) = self.dbs[usize::from(db)].index().find_entry(hash_bytes(key), key) else {
             return self.undo.push(db, key, Saved::Absent);
         };
         let former = self.by_home(db, &entry).unwrap_or_else(|| match entry.stored() {
@@ -347,7 +346,7 @@ impl Partition {
             Stored::Spilled => unreachable!("a spilled value has a home"),
             Stored::Boxed(_) => Former::Moved(None, entry.value_bytes() as u32),
         });
-        if self.is_moving_to_pages(db) && self.is_paging(db, key) {
+        if self.db(db).is_moving_to_pages() && self.db(db).is_paging(key) {
             self.undo.push(db, key, Saved::Converting);
         }
         self.undo.push(db, key, Saved::Whole(entry.meta_to_keep(), former));
@@ -382,7 +381,7 @@ impl Partition {
         }
         let entry = self.index(db).entry(place);
         let (meta, image_bytes) = (entry.meta(), entry.value_bytes() as u32);
-        let Some((inverse, removed, rest)) = self.dbs[usize::from(db)].detach_removed(place, effect) else {
+        let Some((inverse, removed, rest)) = detach_removed(self.db_mut(db), place, effect) else {
             let inverse = self.invert(db, key, place, effect, stamp.time);
             self.undo.push(db, key, Saved::Changed(meta, image_bytes, inverse));
             return self.apply_final(db, effect, stamp);
@@ -396,7 +395,7 @@ impl Partition {
 
     /// The inverse of an effect on the value at `place`. Saves the map that it changes in a stream, unless the log has that.
     fn invert(&mut self, db: u8, key: &[u8], place: Place, effect: &Effect<'_>, now: TimeMs) -> Inverse {
-        let value = self.dbs[usize::from(db)].index.entry(place).stored();
+        let value = self.dbs[usize::from(db)].index().entry(place).stored();
         let inverse = Inverse::of(value, db, effect, now, &mut self.undo.bytes);
         if let (Inverse::Stream(saved), Stored::Boxed(Value::Stream(stream))) = (&inverse, value)
             && let Some(map) = saved.changed_map()
@@ -410,7 +409,7 @@ impl Partition {
     /// Saves a copy of a value that is about to change, unless an inverse is cheaper. Returns whether it did.
     fn save_copy(&mut self, db: u8, key: &[u8], place: Place, now: TimeMs) -> bool {
         self.finish_paging_of(db, key, now);
-        let entry = self.dbs[usize::from(db)].index.entry(place);
+        let entry = self.dbs[usize::from(db)].index().entry(place);
         let former = match entry.stored() {
             Stored::Boxed(value) => self
                 .by_home(db, &entry)
@@ -464,7 +463,7 @@ impl Partition {
                 let deadline = if let Former::Spilled(.., deadline) = former { deadline } else { None };
                 self.insert_entry(db, key, former.into_payload(bytes), &meta);
                 if deadline.is_some() {
-                    self.set_spilled_deadline(db, key, deadline);
+                    self.db_mut(db).set_spilled_deadline(key, deadline);
                 }
             }
             Saved::Converting => self.finish_paging(db, key, now),
@@ -477,12 +476,12 @@ impl Partition {
             }
             Saved::Changed(meta, image_bytes, inverse) => {
                 self.apply_inverse(db, key, inverse, bytes, &stamp_of(meta.version));
-                self.dbs[usize::from(db)].restore_meta(key, &meta, image_bytes);
+                self.db_mut(db).restore_meta(key, &meta, image_bytes);
             }
             Saved::Flushed(flushed) => {
                 let later = std::mem::replace(&mut self.dbs[usize::from(db)], *flushed);
                 self.discard_db(later);
-                self.dbs[usize::from(db)].index.each(|entry| {
+                self.dbs[usize::from(db)].index().each(|entry| {
                     if matches!(entry.stored(), Stored::Boxed(value) if value.is_paged()) {
                         self.paged_keys.insert((db, entry.key().into()));
                     }
@@ -507,19 +506,5 @@ impl Former {
                 Payload::Boxed { value, image_bytes }
             }
         }
-    }
-}
-
-impl Db {
-    fn restore_meta(&mut self, key: &[u8], meta: &Meta, image_bytes: u32) {
-        let hash = hash_bytes(key);
-        let place = self.index.find(hash, key).expect("the later steps were undone");
-        self.forget_home(place);
-        self.set_deadline(hash, Expiring::Key, self.index.entry(place).expires(), meta.expires);
-        self.index.reshape(place, &Meta { home: Home::NONE, ..*meta });
-        if self.index.entry(place).is_boxed() {
-            self.index.reimage(place, image_bytes);
-        }
-        self.set_home(place, meta.home);
     }
 }

@@ -4,8 +4,9 @@
 //! after the batch.
 
 use super::ReplayError;
+use crate::database::Stamp;
 use crate::index::entry::Stored;
-use crate::partition::{Partition, Stamp};
+use crate::partition::Partition;
 use crate::record::batch::home_in;
 use crate::record::fetch::{Fetch, Spilled};
 use crate::shard::share::is_selected;

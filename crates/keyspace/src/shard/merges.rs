@@ -26,20 +26,20 @@ impl Partition {
     /// Whether `waste` justifies a merge of `db`. Without cold keys, that takes a third of the bytes, as
     /// [for entries](Partition::would_be_wasteful).
     pub fn is_wasteful(&self, db: u8, waste: Waste) -> bool {
-        let divisor = if self.has_cold_keys(db) { self.dead_divisor() } else { 2 };
+        let divisor = if self.db(db).has_cold_keys() { self.dead_divisor() } else { 2 };
         waste.live_bytes / divisor < waste.dead_bytes
     }
 
     /// All files of `db`, if there are several, and none is being merged or is damaged.
     pub fn mergeable_files(&self, db: u8) -> Option<&Arc<[Arc<KeyFile>]>> {
-        self.key_files(db).filter(|files| 1 < files.len() && !files.iter().any(is_unfit))
+        self.db(db).key_files().filter(|files| 1 < files.len() && !files.iter().any(is_unfit))
     }
 
     /// The files of `db` that should be merged next, and whether the oldest one is among them.
     fn due_merge(&self, db: u8) -> Option<(&[Arc<KeyFile>], bool)> {
-        let files = self.key_files(db)?;
+        let files = self.db(db).key_files()?;
         // Without cold keys, the next checkpoint rewrites a wasteful database from memory.
-        let key_count = if self.has_cold_keys(db) { self.entry_count(db) as u64 } else { u64::MAX / 2 };
+        let key_count = if self.db(db).has_cold_keys() { self.db(db).entry_count() as u64 } else { u64::MAX / 2 };
         let dead_count_max = key_count / self.dead_divisor();
         due_merge(files, key_count + dead_count_max).map(|range| (&files[range.clone()], range.start == 0))
     }
@@ -50,7 +50,7 @@ impl Partition {
         let entry_count: u64 = files.iter().map(|file| file.held.listed.entry_count).sum();
         let entry_bytes =
             files.iter().map(|file| file.held.listed.bytes.div_ceil(file.held.listed.entry_count.max(1))).max()?;
-        let live_bytes = entry_count.min(self.entry_count(db) as u64).saturating_mul(entry_bytes);
+        let live_bytes = entry_count.min(self.db(db).entry_count() as u64).saturating_mul(entry_bytes);
         Some(live_bytes.min(self.merge_backlog_bytes(db)))
     }
 
@@ -104,7 +104,7 @@ impl Keyspace {
             file.is_merging.store(false, Relaxed);
         }
         let is_replaced =
-            merged?.continue_value().is_some_and(|merged| partition.replace_key_files(db, &files, merged));
+            merged?.continue_value().is_some_and(|merged| partition.db_mut(db).replace_key_files(&files, merged));
         for file in files.iter().filter(|file| is_replaced && file.held.is_synced.load(Relaxed)) {
             file.counters().replaced_bytes.fetch_add(file.held.listed.bytes, Relaxed);
         }

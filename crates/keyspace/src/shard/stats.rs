@@ -25,13 +25,13 @@ pub struct DbStats {
 impl Partition {
     /// The keys of physical database `db` as of `now`. Cost: proportional to the expired keys that are not removed yet.
     pub fn db_stats(&self, db: u8, now: TimeMs) -> DbStats {
-        let (index, key_count) = (self.index(db), self.key_count(db, now));
-        let expiring_count = index.expiring_count() + self.cold(db).map_or(0, |cold| cold.expiring_count as usize);
+        let (index, key_count) = (self.index(db), self.db(db).key_count(now));
+        let expiring_count = index.expiring_count() + self.db(db).cold().map_or(0, |cold| cold.expiring_count as usize);
         DbStats {
             key_count: key_count as u64,
-            expiring_count: (expiring_count + key_count - self.entry_count(db)) as u64,
-            time_left_ms: self.time_left_ms(db, now),
-            expiring_fields_count: self.expiring_fields_count(db) as u64,
+            expiring_count: (expiring_count + key_count - self.db(db).entry_count()) as u64,
+            time_left_ms: self.db(db).time_left_ms(now),
+            expiring_fields_count: self.db(db).expiring_fields_count() as u64,
             table_bytes: index.table_bytes() as u64,
         }
     }

@@ -70,11 +70,7 @@ fn bytes_of(partition: &Partition, db: DbId) -> u64 {
 /// What they take in their present form, in memory or on disk.
 fn stored_bytes_of(partition: &Partition, db: DbId) -> u64 {
     let db = partition.physical(db);
-    let bytes_in = |db: u8| {
-        let index = partition.index(db);
-        (index.value_bytes() + index.spilled_bytes()) as u64 + partition.cold(db).map_or(0, |cold| cold.bytes)
-    };
-    [db, annotations_db(db), bodies_db(db)].into_iter().map(bytes_in).sum()
+    [db, annotations_db(db), bodies_db(db)].into_iter().map(|db| partition.db(db).stored_bytes()).sum()
 }
 
 impl Keyspace {

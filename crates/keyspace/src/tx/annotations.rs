@@ -2,8 +2,8 @@
 
 use super::parts::Part;
 use super::{FoundKey, Stop, Tx};
+use crate::database::has_expired;
 use crate::index::entry::Stored;
-use crate::partition::has_expired;
 use crate::record::annotations::{Element, decode_version, encode_version, version_after};
 use base::{Reader, TimeMs};
 use values::databases::{LIBRARY_DB, annotated_db, annotations_db};
@@ -119,7 +119,7 @@ impl Tx<'_> {
     /// A lookup if the key has no annotation. Nothing if the database has no annotations.
     #[cold]
     pub(super) fn follow(&mut self, part: usize, db: u8, start: usize) {
-        if db < LIBRARY_DB && 0 < self.parts[part].guard.entry_count(annotations_db(db)) {
+        if db < LIBRARY_DB && 0 < self.parts[part].guard.db(annotations_db(db)).entry_count() {
             self.follow_from(part, start);
         }
     }
@@ -161,7 +161,7 @@ impl Tx<'_> {
     fn follow_effect(&mut self, part: usize, db: u8, effect: &Effect<'_>, more: &mut Vec<u8>) {
         let Some(key) = effect.key() else {
             // A flush removes annotations with their keys. SWAPDB moves neither.
-            if matches!(effect, Effect::FlushDb) && 0 < self.parts[part].guard.entry_count(db) {
+            if matches!(effect, Effect::FlushDb) && 0 < self.parts[part].guard.db(db).entry_count() {
                 effect::put_flush(more, db);
             }
             return;

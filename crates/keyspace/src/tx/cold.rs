@@ -23,7 +23,7 @@ impl Tx<'_> {
     /// Makes sure that a key of a physical database is not cold. Returns false if it cannot be read.
     #[inline(always)]
     pub(super) fn load(&mut self, part: usize, db: u8, key: &[u8]) -> bool {
-        !self.parts[part].guard.has_cold_keys(db) || self.load_cold(part, db, key)
+        !self.parts[part].guard.db(db).has_cold_keys() || self.load_cold(part, db, key)
     }
 
     #[inline(never)]

@@ -8,8 +8,8 @@
 //! Invariant: changes are applied to the keys as they were copied, and at the time at which they were made.
 
 use super::{BEGINNING, Stop, Tx};
+use crate::database::{Stamp, has_expired};
 use crate::index::entry::Stored;
-use crate::partition::{Stamp, has_expired};
 use crate::shard::events::Notice;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated, Version};

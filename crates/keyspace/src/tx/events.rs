@@ -2,7 +2,7 @@
 //! [`crate::shard::events`].
 
 use super::{FoundKey, Tx};
-use crate::partition::has_expired;
+use crate::database::has_expired;
 use crate::shard::events::{CommitReport, Event, KeyEvent, Message, Notice, RecordId};
 use base::{DbId, Reader};
 use journal::Position;

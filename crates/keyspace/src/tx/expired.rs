@@ -2,8 +2,9 @@
 
 use super::Tx;
 use super::parts::Part;
+use crate::database::{Expiring, has_expired};
 use crate::index::entry::Stored;
-use crate::partition::{ExpiredCounts, Expiring, has_expired};
+use crate::partition::ExpiredCounts;
 use crate::record::fetch::{self, Spilled};
 use journal::ReadMode;
 use std::ops::ControlFlow;
@@ -116,7 +117,7 @@ impl Tx<'_> {
                 .and_then(|image| partition.make_resident(&wanted, image.expect("a waiting read does not give up")));
             if read.is_err_and(|error| !error.is_temporary()) {
                 // Otherwise damaged hashes would keep all later ones waiting.
-                partition.set_spilled_deadline(wanted.db, &wanted.key, None);
+                partition.db_mut(wanted.db).set_spilled_deadline(&wanted.key, None);
             }
         }
     }

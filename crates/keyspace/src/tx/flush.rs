@@ -89,7 +89,7 @@ impl Tx<'_> {
         costs.retain(|_, cost| cost.copy_bytes.is_some());
         for part in (0..self.parts.len()).filter(|part| !costs.contains_key(part)) {
             let db = self.parts[part].guard.physical(self.db);
-            if self.parts[part].guard.entry_count(db) == 0 {
+            if self.parts[part].guard.db(db).entry_count() == 0 {
                 continue;
             }
             if keeping.contains_key(&part) {
@@ -142,7 +142,7 @@ impl Tx<'_> {
                 bytes += if self.keyspace.allows_transfers() { 0 } else { copy_bytes / IMAGE_MEMORY_FACTOR };
             } else if keeping.contains_key(&part) {
                 // The flush itself fails at a key file that cannot be read.
-                _ = partition.each_entry(db, |entry| bytes += entry.key().len() + DELETION_BYTES);
+                _ = partition.db(db).each_entry(|entry| bytes += entry.key().len() + DELETION_BYTES);
             } else if self.has_outliving_entries(part, bodies_db(db)) {
                 partition.index(bodies_db(db)).each(|entry| {
                     if !is_amqp_entry(entry.key()) {
@@ -216,8 +216,8 @@ impl Tx<'_> {
             _ => None,
         };
         let value_bytes = kept.iter().map(bytes_of).sum::<Option<usize>>();
-        let dropped_count = partition.entry_count(db) - kept.len();
-        let cold_bytes = partition.cold(db).map_or(0, |cold| cold.loaded_bytes() as usize);
+        let dropped_count = partition.db(db).entry_count() - kept.len();
+        let cold_bytes = partition.db(db).cold().map_or(0, |cold| cold.loaded_bytes() as usize);
         let deletion_bytes = dropped_count * DELETION_MEMORY_BYTES + cold_bytes;
         let factor = COPY_MEMORY_FACTOR * if self.keyspace.allows_transfers() { 1 } else { IMAGE_MEMORY_FACTOR };
         Cost {
@@ -261,7 +261,7 @@ impl Tx<'_> {
 
     fn delete_all_except(&mut self, part: usize, db: u8, stays: impl Fn(&[u8]) -> bool) {
         let mut keys = Vec::new();
-        let listed = self.parts[part].guard.each_entry(db, |entry| {
+        let listed = self.parts[part].guard.db(db).each_entry(|entry| {
             if !stays(entry.key()) {
                 keys.push(entry.key().to_vec());
             }

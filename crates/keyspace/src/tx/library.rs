@@ -83,7 +83,8 @@ impl Tx<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::partition::{Partition, Stamp};
+    use crate::database::Stamp;
+    use crate::partition::Partition;
     use base::{DB_COUNT, Reader, TimeMs, Version};
     use values::effect::{Effect, put_swap};
     use values::home::Home;

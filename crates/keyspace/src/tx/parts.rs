@@ -6,7 +6,8 @@
 
 use super::commit::{append_detached_or_stop, append_or_stop};
 use super::{BeginError, Needs};
-use crate::partition::{Partition, Stamp};
+use crate::database::Stamp;
+use crate::partition::Partition;
 use crate::record::batch;
 use crate::shard::Keyspace;
 use base::{PartitionId, SharedBytes, TimeMs};
@@ -107,7 +108,7 @@ impl<'a> Part<'a> {
         match self.single_put {
             Some((db, place)) => {
                 let value_bytes = self.detached.as_ref().map_or(self.effects.len(), |_| body_bytes);
-                self.guard.set_home(db, place, batch::home_in(home, body_bytes, value_bytes));
+                self.guard.db_mut(db).set_home(place, batch::home_in(home, body_bytes, value_bytes));
             }
             None if self.has_puts => self.guard.set_homes(&self.effects, home, body_bytes),
             None => {}

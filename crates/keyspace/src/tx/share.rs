@@ -37,7 +37,7 @@ impl Tx<'_> {
         self.ensure_all();
         for part in 0..self.parts.len() {
             for db in selection.moved(self.parts[part].guard.id()) {
-                if 0 < self.parts[part].guard.entry_count(db) {
+                if 0 < self.parts[part].guard.db(db).entry_count() {
                     self.change_unannotated(part, |out| effect::put_flush(out, db));
                 }
             }

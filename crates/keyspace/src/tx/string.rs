@@ -263,7 +263,7 @@ impl Tx<'_> {
         }
         let stamp = self.stamp_of(part, key);
         let follows =
-            self.interests.follows_annotations() && 0 < self.parts[part].guard.entry_count(annotations_db(db));
+            self.interests.follows_annotations() && 0 < self.parts[part].guard.db(annotations_db(db)).entry_count();
         let changed = &mut self.parts[part];
         changed.begin_effect(self.spare);
         let Part { guard, effects, effect_count, single_put, has_puts, detached, .. } = changed;

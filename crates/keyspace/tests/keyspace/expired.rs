@@ -2,7 +2,8 @@
 //! are right at any time.
 
 use base::{PartitionId, Reader, TimeMs, Version};
-use keyspace::partition::{ExpiredCounts, Stamp};
+use keyspace::database::Stamp;
+use keyspace::partition::ExpiredCounts;
 use keyspace::{Home, Partition};
 use values::effect::{self, Effect};
 
@@ -40,13 +41,13 @@ fn an_ended_key_is_counted_when_it_is_overwritten_deleted_or_met() {
         bench.at(0, |out| effect::put_string(out, 0, key, Some(TimeMs(5)), b"v"));
     }
     bench.at(4, |out| effect::put_string(out, 0, b"d", None, b"w"));
-    assert_eq!((bench.ended(), bench.partition.key_count(0, TimeMs(4))), ((0, 0), 4));
-    assert_eq!(bench.partition.key_count(0, TimeMs(5)), 1, "only d lives on");
+    assert_eq!((bench.ended(), bench.partition.db(0).key_count(TimeMs(4))), ((0, 0), 4));
+    assert_eq!(bench.partition.db(0).key_count(TimeMs(5)), 1, "only d lives on");
     bench.at(5, |out| effect::put_string(out, 0, b"a", None, b"w"));
     bench.at(5, |out| effect::put_delete(out, 0, b"b"));
     bench.at(5, |out| effect::put_expire(out, 0, b"c", Some(TimeMs(9))));
     bench.at(5, |out| effect::put_delete(out, 0, b"d"));
-    assert_eq!((bench.ended(), bench.partition.key_count(0, TimeMs(5))), ((3, 0), 1));
+    assert_eq!((bench.ended(), bench.partition.db(0).key_count(TimeMs(5))), ((3, 0), 1));
 }
 
 #[test]
@@ -54,13 +55,13 @@ fn ended_fields_are_counted_and_a_hash_emptied_by_them_is_no_ended_key() {
     let mut bench = Bench::new();
     let fields = [&b"f"[..], b"g", b"h"].map(|name| (name, &b"v"[..], Some(TimeMs(5))));
     bench.at(0, |out| effect::put_hash_set(out, 0, b"k", fields.into_iter()));
-    assert_eq!(bench.partition.expiring_fields_count(0), 1);
+    assert_eq!(bench.partition.db(0).expiring_fields_count(), 1);
     bench.at(5, |out| effect::put_hash_set(out, 0, b"k", [(&b"f"[..], &b"w"[..], None)].into_iter()));
     bench.at(5, |out| effect::put_hash_expire(out, 0, b"k", [(&b"g"[..], Some(TimeMs(9)))].into_iter()));
-    assert_eq!((bench.ended(), bench.partition.expiring_fields_count(0)), ((0, 2), 1));
+    assert_eq!((bench.ended(), bench.partition.db(0).expiring_fields_count()), ((0, 2), 1));
     bench.at(5, |out| effect::put_hash_delete(out, 0, b"k", [&b"h"[..], b"f"].into_iter()));
-    assert_eq!((bench.ended(), bench.partition.expiring_fields_count(0)), ((0, 3), 0));
-    assert_eq!(bench.partition.key_count(0, TimeMs(5)), 0);
+    assert_eq!((bench.ended(), bench.partition.db(0).expiring_fields_count()), ((0, 3), 0));
+    assert_eq!(bench.partition.db(0).key_count(TimeMs(5)), 0);
 }
 
 #[test]
@@ -70,12 +71,12 @@ fn hashes_with_ending_fields_are_counted_through_overwriting_and_flushing() {
     for key in [&b"a"[..], b"b", b"c"] {
         bench.at(0, |out| effect::put_hash_set(out, 0, key, field(Some(TimeMs(5)))));
     }
-    assert_eq!(bench.partition.expiring_fields_count(0), 3);
+    assert_eq!(bench.partition.db(0).expiring_fields_count(), 3);
     bench.at(0, |out| effect::put_string(out, 0, b"a", None, b"v"));
     bench.at(0, |out| effect::put_hash_set(out, 0, b"b", field(None)));
-    assert_eq!(bench.partition.expiring_fields_count(0), 1);
+    assert_eq!(bench.partition.db(0).expiring_fields_count(), 1);
     bench.at(0, |out| effect::put_flush(out, 0));
-    assert_eq!((bench.partition.expiring_fields_count(0), bench.ended()), (0, (0, 0)));
+    assert_eq!((bench.partition.db(0).expiring_fields_count(), bench.ended()), (0, (0, 0)));
 }
 
 #[test]
@@ -88,7 +89,7 @@ fn a_live_flush_leaves_keys_and_deadlines_to_be_freed_elsewhere() {
     assert_eq!(bench.partition.apply(0, &Effect::FlushDb, &stamp).expect("it applies").removed, 2);
     let garbage = bench.partition.take_garbage();
     assert_eq!(format!("{garbage:?}"), "[Flushed(Flushed(2 keys))]");
-    assert_eq!((bench.partition.key_count(0, TimeMs(0)), bench.partition.next_deadline()), (0, None));
+    assert_eq!((bench.partition.db(0).key_count(TimeMs(0)), bench.partition.next_deadline()), (0, None));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use base::{PartitionId, TimeMs, Version};
 use journal::{Position, SegmentId};
-use keyspace::partition::Stamp;
+use keyspace::database::Stamp;
 use keyspace::{Home, Partition};
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ fn overwrite(values: &[&[u8]], expires: [Option<TimeMs>; 2]) -> Vec<Seen> {
         partition.put_string(0, KEY, expires[0], b"before", &stamp);
         let place = partition.put_string(0, KEY, expires[1], value, &stamp);
         let position = Position { segment: SegmentId(1 + number / 3), offset: number * 64 };
-        partition.set_home(0, place, Home(position.pack()));
+        partition.db_mut(0).set_home(place, Home(position.pack()));
         assert_eq!(partition.next_deadline(), expires[1]);
         assert_eq!(partition.index(0).entry(place).expires(), expires[1]);
         states.push(seen(&partition));

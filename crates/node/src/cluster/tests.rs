@@ -6,7 +6,7 @@ use crate::{MemoryLimit, MemoryPolicy, Options};
 use base::DbId;
 use env::{Disk, RealClock, RealEntropy};
 use journal::{SEGMENT_BYTES_MIN, SyncMode};
-use keyspace::pieces::PieceLimits;
+use keyspace::database::PieceLimits;
 use keyspace::{Begin, Tx};
 use replication::{Member, Role};
 use sim::{Fault, SimDisk};

@@ -249,7 +249,7 @@ fn a_merge_without_room_loses_nothing_and_the_next_checkpoint_leaves_it_out() {
     let mut rig = filled();
     // So the first files are of a higher tier.
     on_keys(&mut rig, KEY_COUNT..3 * KEY_COUNT, |number| format!("SET key:{number} value{number}"));
-    rig.node.keyspace.ids().for_each(|id| rig.node.keyspace.lock(id).forget_changes(0));
+    rig.node.keyspace.ids().for_each(|id| rig.node.keyspace.lock(id).db_mut(0).forget_changes());
     checkpoint(&rig);
     let change = |rig: &mut Rig, round: usize| {
         on_keys(rig, round * 100..round * 100 + 100, |number| format!("DEL key:{number}"));

@@ -18,7 +18,7 @@ fn open(disk: &Arc<dyn Disk>) -> Result<Arc<Node>, OpenError> {
         sync: SyncMode::Os,
         memory: MemoryLimit { bytes_max: 0, policy: MemoryPolicy::Spill, samples: 5, ..MemoryLimit::NONE },
         checkpoint_bytes: 1 << 30,
-        pieces: keyspace::pieces::PieceLimits::STANDARD,
+        pieces: keyspace::database::PieceLimits::STANDARD,
         fatal: Box::new(|error| panic!("{error}")),
     };
     Node::open(Arc::clone(disk), Arc::new(RealClock::new()), &RealEntropy, options, &()).map(Arc::new)

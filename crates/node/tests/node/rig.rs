@@ -9,7 +9,7 @@ use engine::run::{Engine, Ran, Retry, Scratch, resolve, run};
 use engine::session::Session;
 use env::{Clock, Disk, Entropy};
 use journal::{Position, ReadMode, SEGMENT_BYTES_MIN, SyncMode};
-use keyspace::pieces::PieceLimits;
+use keyspace::database::PieceLimits;
 use keyspace::record::fetch;
 use keyspace::{Partition, Spilled};
 use node::gate::GateError;

@@ -107,7 +107,7 @@ fn role_of(upstream: Option<&Upstream>) -> Role {
 /// Whether there are keys or function libraries. All partitions must be locked.
 fn has_data(tx: &Tx<'_>) -> bool {
     let has_keys = |partition: &Partition| {
-        (0..DB_COUNT as u8).any(|db| 0 < partition.key_count(partition.physical(DbId(db)), tx.expiry_cutoff()))
+        (0..DB_COUNT as u8).any(|db| 0 < partition.db(partition.physical(DbId(db))).key_count(tx.expiry_cutoff()))
     };
     tx.partitions().any(|partition| has_keys(partition) || !partition.index(LIBRARY_DB).is_empty())
 }

@@ -40,7 +40,7 @@ pub(super) fn keys_in(
     let mut keys = Vec::new();
     for id in node.keyspace.ids() {
         let partition = node.keyspace.lock(id);
-        partition.each_entry(partition.physical(db), |entry| {
+        partition.db(partition.physical(db)).each_entry(|entry| {
             let slot = u64::from(slot_of(entry.key()));
             if slots.iter().any(|range| range.contains(&slot)) {
                 keys.push(entry.key().to_vec());

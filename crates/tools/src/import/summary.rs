@@ -6,7 +6,7 @@ use super::walk::SourceFacts;
 use base::{DB_COUNT, DbId};
 use config::one_line::one_line;
 use keyspace::Kind;
-use keyspace::partition::has_expired;
+use keyspace::database::has_expired;
 use node::Node;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -119,7 +119,7 @@ impl KeyCounts {
         for id in node.keyspace.ids() {
             let partition = node.keyspace.lock(id);
             for (number, counts) in key_counts.0.iter_mut().enumerate() {
-                partition.each_entry(partition.physical(DbId(number as u8)), |entry| {
+                partition.db(partition.physical(DbId(number as u8))).each_entry(|entry| {
                     counts[kind_index(entry.kind())] += u64::from(!has_expired(entry.expires(), now));
                 })?;
             }

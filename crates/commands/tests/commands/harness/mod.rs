@@ -18,10 +18,10 @@ use engine::waiting;
 use engine::{Flow, Host, Session};
 use env::{Clock, Disk};
 use journal::{Journal, Options, Position, ReadMode, Record, RecordHead, SEGMENT_BYTES_MIN, SyncMode};
+use keyspace::database::PieceLimits;
 use keyspace::eviction::Eviction;
 use keyspace::index::access::AccessClock;
 use keyspace::key_file::{self, KeyStore};
-use keyspace::pieces::PieceLimits;
 use keyspace::record::fetch;
 use keyspace::replay::{Order, finish_restart, replay_record};
 use keyspace::shard::events::Interests;
@@ -444,7 +444,7 @@ impl Node {
             while let next @ 1.. = self.keyspace.load_keys(id, db, cursor).expect("the files are intact") {
                 cursor = next;
             }
-            assert!(!self.keyspace.lock(id).has_cold_keys(db));
+            assert!(!self.keyspace.lock(id).db(db).has_cold_keys());
         }
     }
 

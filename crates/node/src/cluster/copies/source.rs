@@ -157,7 +157,7 @@ impl Node {
         let (mut partition, mut conversion_count) = (lock(), 0);
         loop {
             // A conversion that has begun is always finished, because it keeps others from beginning.
-            let is_over = CONVERSIONS_MAX <= conversion_count && !partition.is_paging(part.db, &part.key);
+            let is_over = CONVERSIONS_MAX <= conversion_count && !partition.db(part.db).is_paging(&part.key);
             if is_over || self.is_stopping() {
                 return Err(NoCopy::Changed);
             }

@@ -41,12 +41,12 @@
 //!
 //! Deliberately not here: the file (`checkpoint.rs`), locks, and which values are written in pieces (`PieceLimits`).
 //!
-//! Invariants: `Db::in_pieces` belongs to a key that was not deleted or replaced since; `written` is at most the length
+//! Invariants: `Database::in_pieces` belongs to a key that was not deleted or replaced since; `written` is at most the length
 //! of the list; at most one value of a database is written in pieces at any time.
 
+use super::Database;
 use crate::index::entry::{EntryRef, Meta, Stored};
 use crate::key_file::INLINE_BYTES_MAX;
-use crate::partition::Partition;
 use base::Version;
 use std::ops::ControlFlow;
 use values::bloom_filter::{BLOCK_BYTES, BloomFilter};
@@ -123,7 +123,7 @@ pub(crate) fn stays_resident(entry: &EntryRef<'_>) -> bool {
 
 /// The result of writing a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Piece {
+pub(crate) enum Piece {
     /// More pieces follow.
     More,
     /// This was the last piece.
@@ -178,10 +178,10 @@ impl InPieces {
     }
 }
 
-impl Partition {
+impl Database {
     /// Starts writing the unpaged value at `key` in pieces, if it exists and `limits` apply to it. Returns its type.
-    pub fn begin_pieces(&mut self, db: u8, key: &[u8], limits: &PieceLimits) -> Option<Kind> {
-        let entry = self.index(db).entry(self.find(db, key)?);
+    pub(crate) fn begin_pieces(&mut self, key: &[u8], limits: &PieceLimits) -> Option<Kind> {
+        let entry = self.index.entry(self.find_resident(key)?);
         let Stored::Boxed(value) = entry.stored() else { return None };
         if !limits.apply_to(&entry) {
             return None;
@@ -200,18 +200,19 @@ impl Partition {
         };
         let meta = Meta { home: Home::NONE, ..entry.meta_to_keep() };
         let in_pieces = InPieces { key: key.into(), hash: hash_bytes(key), meta, next };
-        self.dbs[usize::from(db)].in_pieces = Some(Box::new(in_pieces));
+        self.in_pieces = Some(Box::new(in_pieces));
         Some(kind)
     }
 
-    /// Appends the next piece of the value that was started in `db`. Anything but [`Piece::More`] is the end.
+    /// Appends the next piece of the value that was started. Anything but [`Piece::More`] is the end. `version` is that of
+    /// the partition.
     ///
     /// # Cost
     /// Bounded by `limits`, with two exceptions: an element is never split, and the groups and producers of a stream are one piece.
-    pub fn next_piece(&mut self, db: u8, limits: &PieceLimits, out: &mut Vec<u8>) -> Piece {
-        let Some(mut pending) = self.dbs[usize::from(db)].in_pieces.take() else { return Piece::Aborted };
-        let place = self.index(db).find(pending.hash, &pending.key).expect("a key that goes takes its row along");
-        let entry = self.index(db).entry(place);
+    pub(crate) fn next_piece(&mut self, version: Version, limits: &PieceLimits, out: &mut Vec<u8>) -> Piece {
+        let Some(mut pending) = self.in_pieces.take() else { return Piece::Aborted };
+        let place = self.index.find(pending.hash, &pending.key).expect("a key that goes takes its row along");
+        let entry = self.index.entry(place);
         let Stored::Boxed(value) = entry.stored() else { unreachable!("a value that is spilled takes its row along") };
         let is_last = match (value, &mut pending.next) {
             (Value::Hash(hash), Next::Cursor(cursor)) => put_hash(hash, cursor, limits, out),
@@ -238,37 +239,41 @@ impl Partition {
             _ => unreachable!("a value that is replaced takes its row along"),
         };
         if is_last {
-            return Piece::Last { meta: pending.meta, until: self.version() };
+            return Piece::Last { meta: pending.meta, until: version };
         }
-        self.dbs[usize::from(db)].in_pieces = Some(pending);
+        self.in_pieces = Some(pending);
         Piece::More
     }
 
     /// Stops writing in pieces.
-    pub fn forget_pieces(&mut self) {
-        self.dbs.iter_mut().for_each(|db| db.in_pieces = None);
+    pub(crate) fn forget_pieces(&mut self) {
+        self.in_pieces = None;
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_writing_pieces(&self) -> bool {
+        self.in_pieces.is_some()
     }
 
     /// Records how an upcoming change affects the written prefix of a list.
     #[inline]
-    pub(crate) fn note_list_change(&mut self, db: u8, key: &[u8], change: &ListChange<'_>) {
-        if self.dbs[usize::from(db)].in_pieces.is_some() {
-            self.note_change_of_written(db, key, change);
+    pub(crate) fn note_list_change(&mut self, key: &[u8], change: &ListChange<'_>) {
+        if self.in_pieces.is_some() {
+            self.note_change_of_written(key, change);
         }
     }
 
     #[cold]
-    fn note_change_of_written(&mut self, db: u8, key: &[u8], change: &ListChange<'_>) {
-        let Some(place) = self.find(db, key) else { return };
-        let this = &mut self.dbs[usize::from(db)];
-        let Some(pending) = this.in_pieces.as_mut().filter(|pending| *pending.key == *key) else { return };
-        let entry = this.index.entry(place);
+    fn note_change_of_written(&mut self, key: &[u8], change: &ListChange<'_>) {
+        let Some(place) = self.find_resident(key) else { return };
+        let Some(pending) = self.in_pieces.as_mut().filter(|pending| *pending.key == *key) else { return };
+        let entry = self.index.entry(place);
         let (Stored::Boxed(Value::List(list)), Next::List(written)) = (entry.stored(), &mut pending.next) else {
             return;
         };
         written.note(list.len(), change);
         if WAITING_BYTES_MAX < written.waiting.len() {
-            this.in_pieces = None;
+            self.in_pieces = None;
         }
     }
 }
@@ -441,6 +446,3 @@ fn put_stream(
     stream_effects::put_stream_counters(out, 0, NAMELESS, counters);
     true
 }
-
-#[cfg(test)]
-mod tests;

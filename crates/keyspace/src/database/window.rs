@@ -2,7 +2,7 @@
 //!
 //! A *window* is a range of that order. It has copies of its cold keys, which stay cold.
 
-use super::{Db, Partition};
+use super::Database;
 use crate::index::entry::EntryRef;
 use crate::index::{Copies, Index};
 use crate::key_file::Merge;
@@ -60,54 +60,52 @@ impl Window<'_> {
     }
 }
 
-impl Partition {
-    /// The points from `cursor` on that have about `count` keys of `db`.
-    pub(crate) fn points_at(&self, db: u8, cursor: u64, count: usize) -> Points {
+impl Database {
+    /// The points from `cursor` on that have about `count` keys.
+    pub(crate) fn points_at(&self, cursor: u64, count: usize) -> Points {
         let (start, count) = (cursor % POINT_END, count.clamp(*WINDOW_KEYS.start(), *WINDOW_KEYS.end()));
-        let width = 1 << (POINT_END * count as u64 / self.entry_count(db).max(1) as u64).clamp(1, POINT_END).ilog2();
+        let width = 1 << (POINT_END * count as u64 / self.entry_count().max(1) as u64).clamp(1, POINT_END).ilog2();
         Points(start..(start / width + 1) * width)
     }
 
-    /// The keys of `db` from `cursor` on: a bucket, or about `count` keys if some are cold. A scan begins and ends with the cursor 0.
+    /// The keys from `cursor` on: a bucket, or about `count` keys if some are cold. A scan begins and ends with the cursor 0.
     ///
     /// # Cost
     /// With cold keys, a read from each key file.
     ///
     /// # Errors
     /// A key file cannot be read.
-    pub fn window(&self, db: u8, cursor: u64, count: usize) -> Result<Window<'_>, ReadError> {
-        if self.has_cold_keys(db) {
-            return self.read_window(db, self.points_at(db, cursor, count));
+    pub fn window(&self, cursor: u64, count: usize) -> Result<Window<'_>, ReadError> {
+        if self.has_cold_keys() {
+            return self.read_window(self.points_at(cursor, count));
         }
-        let (resident, start) = (self.index(db), cursor % POINT_END);
+        let (resident, start) = (&self.index, cursor % POINT_END);
         Ok(Window { resident, points: Points(start..resident.point_after(start, 1)), cold: None })
     }
 
-    /// At least the keys of `db` at one point.
+    /// At least the keys at one point.
     ///
     /// # Errors
-    /// As [`Partition::window`].
-    pub fn window_at(&self, db: u8, point: u64) -> Result<Window<'_>, ReadError> {
-        if self.has_cold_keys(db) { self.read_window(db, Points(point..point + 1)) } else { self.window(db, point, 1) }
+    /// As [`Database::window`].
+    pub fn window_at(&self, point: u64) -> Result<Window<'_>, ReadError> {
+        if self.has_cold_keys() { self.read_window(Points(point..point + 1)) } else { self.window(point, 1) }
     }
 
-    /// The keys of `db` in the range of a window of another database. Only [`Window::find`] may be used.
+    /// The keys in the range of a window of another database. Only [`Window::find`] may be used.
     ///
     /// # Errors
-    /// As [`Partition::window`].
-    pub fn window_beside(&self, db: u8, other: &Window<'_>) -> Result<Window<'_>, ReadError> {
+    /// As [`Database::window`].
+    pub fn window_beside(&self, other: &Window<'_>) -> Result<Window<'_>, ReadError> {
         let points = Points(other.points.0.clone());
-        if self.has_cold_keys(db) {
-            self.read_window(db, points)
+        if self.has_cold_keys() {
+            self.read_window(points)
         } else {
-            Ok(Window { resident: self.index(db), points, cold: None })
+            Ok(Window { resident: &self.index, points, cold: None })
         }
     }
 
-    fn read_window(&self, db: u8, points: Points) -> Result<Window<'_>, ReadError> {
-        let Db { index: resident, filed: Some(filed), .. } = &self.dbs[usize::from(db)] else {
-            unreachable!("cold keys are in files")
-        };
+    fn read_window(&self, points: Points) -> Result<Window<'_>, ReadError> {
+        let Database { index: resident, filed: Some(filed), .. } = self else { unreachable!("cold keys are in files") };
         let (mut merge, mut cold) = (Merge::of_ranks(&filed.files, points.ranks())?, Box::<Copies>::default());
         while let Some(merged) = merge.next_entry()? {
             let is_cold = |key| resident.find(merged.hash, key).is_none() && !filed.is_noted(merged.hash, key);
@@ -121,64 +119,57 @@ impl Partition {
         Ok(Window { resident, points, cold: Some(cold) })
     }
 
-    /// Calls `each` for the entries of [a window](Partition::window). Returns the next cursor.
+    /// Calls `each` for the entries of [a window](Database::window). Returns the next cursor.
     ///
     /// # Errors
     /// A key file cannot be read.
     #[inline]
-    pub fn scan(
-        &self,
-        db: u8,
-        cursor: u64,
-        count: usize,
-        mut each: impl FnMut(EntryRef<'_>),
-    ) -> Result<u64, ReadError> {
-        if !self.has_cold_keys(db) {
-            return Ok(self.index(db).scan(cursor, &mut each));
+    pub fn scan(&self, cursor: u64, count: usize, mut each: impl FnMut(EntryRef<'_>)) -> Result<u64, ReadError> {
+        if !self.has_cold_keys() {
+            return Ok(self.index.scan(cursor, &mut each));
         }
-        let window = self.window(db, cursor, count)?;
+        let window = self.window(cursor, count)?;
         window.each(&mut each);
         Ok(window.next_cursor())
     }
 
-    /// Calls `each` for every entry of `db`, in no particular order.
+    /// Calls `each` for every entry, in no particular order.
     ///
     /// # Errors
     /// A key file cannot be read.
-    pub fn each_entry(&self, db: u8, mut each: impl FnMut(EntryRef<'_>)) -> Result<(), ReadError> {
-        if !self.has_cold_keys(db) {
-            self.index(db).each(each);
+    pub fn each_entry(&self, mut each: impl FnMut(EntryRef<'_>)) -> Result<(), ReadError> {
+        if !self.has_cold_keys() {
+            self.index.each(each);
             return Ok(());
         }
         let mut cursor = 0;
         loop {
-            cursor = self.scan(db, cursor, usize::MAX, &mut each)?;
+            cursor = self.scan(cursor, usize::MAX, &mut each)?;
             if cursor == 0 {
                 return Ok(());
             }
         }
     }
 
-    /// Calls `each` for about `count` random entries of `db`, and for at least one unless it is empty. One may come twice.
+    /// Calls `each` for about `count` random entries, and for at least one unless it is empty. One may come twice.
     ///
     /// # Errors
     /// A key file cannot be read.
     pub fn each_sample(
         &self,
-        db: u8,
         count: usize,
         mut random: impl FnMut() -> u64,
         mut each: impl FnMut(EntryRef<'_>),
     ) -> Result<(), ReadError> {
-        if !self.has_cold_keys(db) {
-            (0..count).filter_map(|_| self.index(db).sample(random())).for_each(each);
+        if !self.has_cold_keys() {
+            (0..count).filter_map(|_| self.index.sample(random())).for_each(each);
             return Ok(());
         }
-        let width = self.points_at(db, 0, count).0.end;
+        let width = self.points_at(0, count).0.end;
         let (first, mut seen_count) = (random() % POINT_END / width * width, 0);
         let mut cursor = first;
         loop {
-            cursor = self.scan(db, cursor, count, |entry| {
+            cursor = self.scan(cursor, count, |entry| {
                 seen_count += 1;
                 each(entry);
             })?;

@@ -1,8 +1,8 @@
-//! When keys and fields of a partition expire.
+//! When keys and fields of a database expire.
 //!
 //! Deliberately not here: removing what has expired. That is an ordinary batch (`Tx::remove_expired`).
 
-use super::{Db, Partition};
+use super::Database;
 use crate::index::entry::{EntryRef, Stored};
 use base::TimeMs;
 use std::ops::ControlFlow;
@@ -33,15 +33,6 @@ impl Deadline {
     }
 }
 
-/// How many keys and fields expired and were removed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ExpiredCounts {
-    /// Keys.
-    pub key_count: u64,
-    /// Fields of hashes.
-    pub field_count: u64,
-}
-
 /// Whether something with this expiry has expired at `now`.
 #[inline]
 pub fn has_expired(expires: Option<TimeMs>, now: TimeMs) -> bool {
@@ -65,7 +56,7 @@ pub(super) fn fields_deadline(stored: Stored<'_>) -> Option<TimeMs> {
     }
 }
 
-impl Db {
+impl Database {
     pub(super) fn set_deadline(&mut self, hash: u64, expiring: Expiring, old: Option<TimeMs>, new: Option<TimeMs>) {
         if old == new {
             return;
@@ -114,78 +105,59 @@ impl Db {
             Expiring::Key => {}
         }
     }
-}
 
-impl Partition {
-    /// Number of keys in physical database `db` that have not expired at `now`. A cold key counts until the timer has loaded it.
+    /// Number of keys that have not expired at `now`. A cold key counts until the timer has loaded it.
     ///
     /// # Cost
     /// Proportional to the expired keys that are not removed yet.
-    pub fn key_count(&self, db: u8, now: TimeMs) -> usize {
-        let deadlines = &self.dbs[usize::from(db)].deadlines;
+    pub fn key_count(&self, now: TimeMs) -> usize {
+        let deadlines = &self.deadlines;
         let expired = deadlines.iter().take_while(|deadline| deadline.has_passed(now));
-        self.entry_count(db) - expired.filter(|deadline| deadline.expiring == Expiring::Key).count()
+        self.entry_count() - expired.filter(|deadline| deadline.expiring == Expiring::Key).count()
     }
 
-    /// The sum of the remaining TTLs in physical database `db`, in milliseconds.
-    pub fn time_left_ms(&self, db: u8, now: TimeMs) -> i128 {
+    /// The sum of the remaining TTLs, in milliseconds.
+    pub fn time_left_ms(&self, now: TimeMs) -> i128 {
         let cold_ms =
-            self.cold(db).map_or(0, |cold| cold.deadlines_ms - i128::from(cold.expiring_count) * i128::from(now.0));
-        let db = &self.dbs[usize::from(db)];
+            self.cold().map_or(0, |cold| cold.deadlines_ms - i128::from(cold.expiring_count) * i128::from(now.0));
         let left_ms = |at: TimeMs| i128::from(at.0) - i128::from(now.0);
-        let expired = db.deadlines.iter().take_while(|deadline| deadline.has_passed(now));
+        let expired = self.deadlines.iter().take_while(|deadline| deadline.has_passed(now));
         let expired_ms: i128 = expired.filter(|one| one.expiring == Expiring::Key).map(|one| left_ms(one.at)).sum();
-        let key_count = (db.deadlines.len() - db.field_deadline_count) as i128;
-        db.key_deadlines_ms - key_count * i128::from(now.0) - expired_ms + cold_ms.max(0)
+        let key_count = (self.deadlines.len() - self.field_deadline_count) as i128;
+        self.key_deadlines_ms - key_count * i128::from(now.0) - expired_ms + cold_ms.max(0)
     }
 
-    /// Number of hashes in physical database `db` with fields that expire.
-    pub fn expiring_fields_count(&self, db: u8) -> usize {
-        self.dbs[usize::from(db)].field_deadline_count + self.cold(db).map_or(0, |cold| cold.fields_count as usize)
-    }
-
-    /// How many keys and fields expired and were removed here since the partition was opened.
-    pub fn expired_counts(&self) -> ExpiredCounts {
-        self.expired
-    }
-
-    /// As [`Partition::expired_counts`], and counts from 0 again.
-    pub fn take_expired_counts(&mut self) -> ExpiredCounts {
-        std::mem::take(&mut self.expired)
-    }
-
-    /// Counts what a command removed because it set an expiry in the past.
-    pub(crate) fn count_expired(&mut self, more: ExpiredCounts) {
-        self.expired.key_count += more.key_count;
-        self.expired.field_count += more.field_count;
+    /// Number of hashes with fields that expire.
+    pub fn expiring_fields_count(&self) -> usize {
+        self.field_deadline_count + self.cold().map_or(0, |cold| cold.fields_count as usize)
     }
 
     /// When the next field of a hash expires, whether the hash is in memory or not.
-    pub(crate) fn fields_deadline(&self, db: u8, entry: &EntryRef<'_>) -> Option<TimeMs> {
-        let spilled = || self.dbs[usize::from(db)].spilled_deadlines.as_ref()?.get(&hash_bytes(entry.key())).copied();
+    pub(crate) fn fields_deadline(&self, entry: &EntryRef<'_>) -> Option<TimeMs> {
+        let spilled = || self.spilled_deadlines.as_ref()?.get(&hash_bytes(entry.key())).copied();
         fields_deadline(entry.stored()).or_else(spilled)
     }
 
     /// Sets that deadline for a spilled hash that was just inserted. With `None`, the timer leaves the hash alone until it is read.
-    pub(crate) fn set_spilled_deadline(&mut self, db: u8, key: &[u8], at: Option<TimeMs>) {
-        let (this, hash) = (&mut self.dbs[usize::from(db)], hash_bytes(key));
-        let old = this.take_spilled_deadline(hash);
-        this.set_deadline(hash, Expiring::Fields, old, at);
-        this.keep_spilled_deadline(hash, at);
+    pub(crate) fn set_spilled_deadline(&mut self, key: &[u8], at: Option<TimeMs>) {
+        let hash = hash_bytes(key);
+        let old = self.take_spilled_deadline(hash);
+        self.set_deadline(hash, Expiring::Fields, old, at);
+        self.keep_spilled_deadline(hash, at);
         if at.is_none() {
-            this.note_stale(hash, key);
+            self.note_stale(hash, key);
         }
     }
 
     /// Whether a spilled hash has fields that expire.
     pub(crate) fn has_spilled_deadlines(&self) -> bool {
-        self.dbs.iter().any(|db| db.spilled_deadlines.is_some())
+        self.spilled_deadlines.is_some()
     }
 
-    /// Calls `each` for about `count` random keys of `db` that are in memory and expire. They are evenly spaced in the order of their
+    /// Calls `each` for about `count` random keys that are in memory and expire. They are evenly spaced in the order of their
     /// deadlines, because neighbours tend to have the same age.
-    pub(crate) fn sample_expiring(&self, db: u8, count: usize, random: u64, mut each: impl FnMut(EntryRef<'_>)) {
-        let Db { index, deadlines, .. } = &self.dbs[usize::from(db)];
+    pub(crate) fn sample_expiring(&self, count: usize, random: u64, mut each: impl FnMut(EntryRef<'_>)) {
+        let Database { index, deadlines, .. } = self;
         let step = (index.expiring_count() / count).max(1);
         let sampled = deadlines.iter().skip(random as usize % step).step_by(step);
         for deadline in sampled.filter(|deadline| deadline.expiring == Expiring::Key) {
@@ -196,46 +168,42 @@ impl Partition {
     }
 
     /// The earliest deadline.
-    pub fn next_deadline(&self) -> Option<TimeMs> {
-        let earliest = |db: &Db| [db.deadlines.iter().next().map(|deadline| deadline.at), Partition::cold_deadline(db)];
-        self.used_dbs().flat_map(|db| earliest(&self.dbs[usize::from(db)])).flatten().min()
+    pub(crate) fn next_deadline(&self) -> Option<TimeMs> {
+        self.deadlines.iter().next().map(|deadline| deadline.at).into_iter().chain(self.cold_deadline()).min()
     }
 
-    /// Calls `each(db, entry, expiring)` for up to `limit` deadlines that have passed at `now`, the earliest of each
-    /// database first. Removes deadlines whose entry does not exist any more.
-    pub fn each_expired(
+    /// Calls `each` for the deadlines that have passed at `now`, the earliest first, until `left_count` is used up. Removes deadlines
+    /// whose entry does not exist any more.
+    pub(crate) fn each_expired(
         &mut self,
         now: TimeMs,
-        limit: usize,
-        mut each: impl FnMut(u8, &EntryRef<'_>, Expiring) -> ControlFlow<()>,
+        left_count: &mut usize,
+        mut each: impl FnMut(&EntryRef<'_>, Expiring) -> ControlFlow<()>,
     ) {
-        let mut left = limit;
-        for (number, db) in self.dbs.iter_mut().enumerate() {
-            let mut stale: Vec<Deadline> = Vec::new();
-            for deadline in db.deadlines.iter().take_while(|deadline| deadline.has_passed(now)) {
-                if left == 0 {
-                    break;
-                }
-                left -= 1;
-                let place = db.index.find_where(deadline.hash, |entry| match deadline.expiring {
-                    Expiring::Key => entry.expires() == Some(deadline.at),
-                    Expiring::Fields => {
-                        fields_deadline(entry.stored()).or_else(|| db.spilled_deadline(deadline.hash))
-                            == Some(deadline.at)
-                    }
-                });
-                match place {
-                    Some(place) => {
-                        if each(number as u8, &db.index.entry(place), deadline.expiring).is_break() {
-                            left = 0;
-                        }
-                    }
-                    None => stale.push(*deadline),
-                }
+        let mut stale: Vec<Deadline> = Vec::new();
+        for deadline in self.deadlines.iter().take_while(|deadline| deadline.has_passed(now)) {
+            if *left_count == 0 {
+                break;
             }
-            for deadline in stale {
-                db.remove_deadline(&deadline);
+            *left_count -= 1;
+            let place = self.index.find_where(deadline.hash, |entry| match deadline.expiring {
+                Expiring::Key => entry.expires() == Some(deadline.at),
+                Expiring::Fields => {
+                    fields_deadline(entry.stored()).or_else(|| self.spilled_deadline(deadline.hash))
+                        == Some(deadline.at)
+                }
+            });
+            match place {
+                Some(place) => {
+                    if each(&self.index.entry(place), deadline.expiring).is_break() {
+                        *left_count = 0;
+                    }
+                }
+                None => stale.push(*deadline),
             }
+        }
+        for deadline in stale {
+            self.remove_deadline(&deadline);
         }
     }
 }

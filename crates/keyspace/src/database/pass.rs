@@ -12,36 +12,48 @@
 //! Deliberately not here: what counts as a change (`changes.rs`).
 
 use super::changes::{Filed, Mark, Note, Progress};
-use super::{Db, Partition};
-use crate::checkpoint::BlockWriter;
+use super::{Database, ImageWriter};
+use crate::database::{PieceLimits, stays_resident};
 use crate::index::entry::{EntryRef, Stored};
 use crate::key_file::entry::{due_of, put_entry, put_marker};
 use crate::key_file::{FileList, INLINE_BYTES_MAX, KeyFile, KeyStore, NEVER, Totals, Writer, rank_of};
-use crate::pieces::{PieceLimits, stays_resident};
 use base::{PartitionId, TimeMs, Version};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use values::databases::{CATALOG_DB, LIBRARY_DB, TRANSFERS_DB};
 use values::hasher::hash_bytes;
+use values::pages::Pager;
 use values::table::{POINT_END, Place};
 use values::value::Kind;
 
-/// A database of a partition stays in the root while it takes less memory than this. With 64 partitions, a checkpoint then rewrites
-/// less than 1 MiB of it.
-pub const FILED_BYTES_MIN: usize = 12 << 10;
-/// One key counts with at most this size for that limit, because the entry of a large value has only its position.
-const KEY_BYTES_MAX: usize = 1 << 10;
 /// A step takes up to so many ranges of so many buckets: about two hundred entries, which take tens of microseconds.
 const RANGES_PER_STEP: usize = 8;
 const BUCKETS_PER_RANGE: usize = 4;
 /// It ends earlier if it has copied this much.
 const STEP_BYTES: u64 = 64 << 10;
 
+/// The root of a checkpoint, which takes the entries that a key file cannot have.
+pub trait Root {
+    /// Adds an entry of `database`, which has the number `db`.
+    fn add_entry(&mut self, database: &Database, db: u8, entry: &EntryRef<'_>);
+
+    /// Whether it must be written before it takes more: it has postponed a value, or has collected `bytes`.
+    fn is_full(&self, bytes: u64) -> bool;
+}
+
+/// What a step needs from outside its database.
+pub(crate) struct PassHost<'h> {
+    /// Its journal takes the large values.
+    pub pager: &'h Pager,
+    /// Whether a key was loaded from pieces, and is not exact yet.
+    pub is_settling: &'h dyn Fn(&[u8]) -> bool,
+    pub root: Option<&'h mut dyn Root>,
+}
+
 /// One pass over a database.
 pub struct Pass {
     partition: PartitionId,
-    db: u8,
+    pub(crate) db: u8,
     pieces: PieceLimits,
     now: TimeMs,
     /// Whether the file gets small values, also those that have a home. A cold key then costs one read.
@@ -60,43 +72,21 @@ pub struct Pass {
 }
 
 impl Pass {
-    /// Begins the pass of a checkpoint. Returns `None` if all of `db` belongs in the root, as it does below `bytes_min`. Without that,
-    /// only a database with cold keys keeps its files.
-    pub fn for_checkpoint(
-        partition: &mut Partition,
+    /// Begins a pass at `mark` that lets the keys of `database` leave memory. That has the number `db` in `partition`.
+    pub(crate) fn begin(
+        database: &mut Database,
+        partition: PartitionId,
         db: u8,
-        bytes_min: Option<usize>,
+        mark: Mark,
         pieces: PieceLimits,
         now: TimeMs,
-    ) -> Option<Pass> {
-        let (index, has_cold_keys) = (partition.index(db), partition.has_cold_keys(db));
-        let is_worth = |bytes_min: usize| {
-            let is_large = bytes_min <= index.value_bytes().min(index.len() * KEY_BYTES_MAX);
-            partition.optional_key_files(db).is_some()
-                || is_large && !matches!(db, LIBRARY_DB | CATALOG_DB | TRANSFERS_DB)
-        };
-        if !has_cold_keys && !bytes_min.is_some_and(is_worth) {
-            partition.dbs[usize::from(db)].filed = None;
-            return None;
-        }
-        let has_values = has_cold_keys && partition.pager.writable_journal().is_some();
-        Some(Pass { has_values, is_checkpoint: true, ..Pass::begin(partition, db, pieces, now) })
-    }
-
-    /// Begins a pass that lets keys leave memory. Returns `None` unless the journal is open and has room.
-    pub(crate) fn for_eviction(partition: &mut Partition, db: u8, pieces: PieceLimits, now: TimeMs) -> Option<Pass> {
-        partition.pager.writable_journal().is_some().then(|| Pass::begin(partition, db, pieces, now))
-    }
-
-    fn begin(partition: &mut Partition, db: u8, pieces: PieceLimits, now: TimeMs) -> Pass {
-        let mark = Mark { version: partition.version(), start: partition.pager.journal().content_end() };
-        partition.used_dbs |= 1 << db;
-        let filed = &mut partition.dbs[usize::from(db)].filed;
+    ) -> Pass {
+        let filed = &mut database.filed;
         filed.take_if(|filed| filed.since.is_none() && filed.cold.key_count == 0);
         filed.get_or_insert_with(Filed::new).pass =
             Some(Progress { mark: Some(mark), point: 0, loaded: Totals::default() });
         Pass {
-            partition: partition.id(),
+            partition,
             db,
             pieces,
             now,
@@ -112,26 +102,30 @@ impl Pass {
         }
     }
 
+    /// Makes it the pass of a checkpoint.
+    pub(crate) fn for_checkpoint(self, has_values: bool) -> Pass {
+        Pass { has_values, is_checkpoint: true, ..self }
+    }
+
     /// Collects the changes of some buckets. Call [`Pass::write`] next, without the lock. Returns whether buckets are left.
-    pub fn step(&mut self, partition: &mut Partition, mut root: Option<&mut BlockWriter>) -> bool {
+    pub(crate) fn step(&mut self, database: &mut Database, host: &mut PassHost<'_>) -> bool {
         let home_bytes = self.home_bytes;
         for range in 0..RANGES_PER_STEP {
             // Without its progress, the database was flushed or loaded again.
-            let Db { index, filed: Some(filed), .. } = &partition.dbs[usize::from(self.db)] else { return false };
+            let Database { index, filed: Some(filed), .. } = &*database else { return false };
             let Some(start) = filed.pass.as_ref().map(|pass| pass.point) else { return false };
             if range == 0 {
-                partition.prefetch_buckets(self.db, start, RANGES_PER_STEP * BUCKETS_PER_RANGE);
+                index.prefetch_buckets(start, RANGES_PER_STEP * BUCKETS_PER_RANGE);
             }
             let end =
                 index.point_after(start, BUCKETS_PER_RANGE).min(filed.notes.point_after(start, BUCKETS_PER_RANGE));
-            self.add_range(partition, &(start..end), root.as_deref_mut());
-            let pass = filed_of(partition, self.db).pass.as_mut().expect("it was just seen");
+            self.add_range(database, &(start..end), host);
+            let pass = filed_of(database).pass.as_mut().expect("it was just seen");
             pass.point = end;
             if end == POINT_END {
                 return false;
             }
-            let is_root_full =
-                root.as_ref().is_some_and(|root| root.has_large() || STEP_BYTES <= root.pending_bytes() as u64);
+            let is_root_full = host.root.as_ref().is_some_and(|root| root.is_full(STEP_BYTES));
             if is_root_full || STEP_BYTES <= self.bytes.len() as u64 + self.home_bytes - home_bytes {
                 break;
             }
@@ -139,8 +133,8 @@ impl Pass {
         true
     }
 
-    fn add_range(&mut self, partition: &mut Partition, points: &Range<u64>, mut root: Option<&mut BlockWriter>) {
-        let Db { index, filed: Some(filed), .. } = &mut partition.dbs[usize::from(self.db)] else { return };
+    fn add_range(&mut self, database: &mut Database, points: &Range<u64>, host: &mut PassHost<'_>) {
+        let Database { index, filed: Some(filed), .. } = database else { return };
         let (mut places, mut notes, mut noted) = (Vec::with_capacity(8 * BUCKETS_PER_RANGE), Vec::new(), Vec::new());
         index.places_in(points, |place| places.push(place));
         filed.notes.places_in(points, |place| notes.push(place));
@@ -159,34 +153,32 @@ impl Pass {
         let since = filed.since;
         for place in places {
             let note = noted.iter().find(|(resident, _)| *resident == place).map(|(_, note)| *note);
-            let entry = partition.index(self.db).entry(place);
-            if entry.is_boxed() && self.is_held(partition, &entry) {
-                if let Some(root) = &mut root {
-                    root.add_entry(partition, self.db, &entry);
+            let entry = database.index.entry(place);
+            if entry.is_boxed() && self.is_held(host, &entry) {
+                if let Some(root) = &mut host.root {
+                    root.add_entry(database, self.db, &entry);
                 }
                 if note != Some(Note::Absent) {
                     let key = entry.key().to_vec();
                     self.add_marker(hash_bytes(&key), &key);
-                    filed_of(partition, self.db).note(hash_bytes(&key), &key, Note::Held);
+                    filed_of(database).note(hash_bytes(&key), &key, Note::Held);
                 }
                 continue;
             }
             if note.is_some() || since.is_none_or(|since| since.precedes(&entry)) {
                 // If the pass fails, an entry that has given up its home must still count as changed.
                 let needs_note = since.is_some_and(|since| entry.version() <= since.version);
-                self.add_entry(partition, place, note.is_some() || needs_note);
+                self.add_entry(database, place, note.is_some() || needs_note, host.pager);
             }
-            let entry = partition.index(self.db).entry(place);
-            let has_fields = entry.kind() == Kind::Hash && partition.fields_deadline(self.db, &entry).is_some();
+            let entry = database.index.entry(place);
+            let has_fields = entry.kind() == Kind::Hash && database.fields_deadline(&entry).is_some();
             self.totals.add(&entry, has_fields);
         }
     }
 
     /// Whether a key file cannot have this entry.
-    fn is_held(&self, partition: &Partition, entry: &EntryRef<'_>) -> bool {
-        entry.kind() == Kind::Queue
-            || self.pieces.apply_to(entry)
-            || partition.is_settling(self.db, entry.key(), Version(0))
+    fn is_held(&self, host: &PassHost<'_>, entry: &EntryRef<'_>) -> bool {
+        entry.kind() == Kind::Queue || self.pieces.apply_to(entry) || (host.is_settling)(entry.key())
     }
 
     fn add_marker(&mut self, hash: u64, key: &[u8]) {
@@ -195,15 +187,16 @@ impl Pass {
         self.entries.push((hash, start..self.bytes.len(), NEVER));
     }
 
-    fn add_entry(&mut self, partition: &mut Partition, place: Place, notes: bool) {
-        let (db, entry) = (self.db, partition.index(self.db).entry(place));
+    fn add_entry(&mut self, database: &mut Database, place: Place, notes: bool, pager: &Pager) {
+        let entry = database.index.entry(place);
         if self.pieces.needs_home(&entry)
-            && let Some(journal) = partition.pager.writable_journal().cloned()
+            && let Some(journal) = pager.writable_journal()
         {
             let version = if self.is_checkpoint { entry.version() } else { Version(0) };
-            self.home_bytes += partition.write_image(db, place, version, &journal, self.now).unwrap_or(0);
+            let writer = ImageWriter { journal, partition: self.partition, db: self.db, time: self.now };
+            self.home_bytes += database.write_image(place, version, &writer).unwrap_or(0);
         }
-        let entry = partition.index(db).entry(place);
+        let entry = database.index.entry(place);
         let by_home = match entry.stored() {
             Stored::Spilled => true,
             Stored::Int(_) => false,
@@ -211,20 +204,19 @@ impl Pass {
             _ => entry.home().is_known() && (!self.has_values || INLINE_BYTES_MAX < entry.value_bytes()),
         };
         let (hash, start) = (hash_bytes(entry.key()), self.bytes.len());
-        let fields = (entry.kind() == Kind::Hash).then(|| partition.fields_deadline(db, &entry)).flatten();
+        let fields = (entry.kind() == Kind::Hash).then(|| database.fields_deadline(&entry)).flatten();
         let image_bytes = put_entry(&mut self.bytes, &entry, fields, by_home);
         self.entries.push((hash, start..self.bytes.len(), due_of(entry.expires(), fields)));
         self.newest = self.newest.max(entry.version());
         let needs_length = entry.is_boxed() && entry.value_bytes() != image_bytes;
-        let this = &mut partition.dbs[usize::from(db)];
-        if let Some(filed) = this.filed.as_mut().filter(|_| notes) {
-            filed.note(hash, this.index.entry(place).key(), Note::Written);
+        if let Some(filed) = database.filed.as_mut().filter(|_| notes) {
+            filed.note(hash, database.index.entry(place).key(), Note::Written);
         }
-        this.index.keep_size(place);
+        database.index.keep_size(place);
         if !by_home {
-            this.forget_home(place);
+            database.forget_home(place);
             if needs_length {
-                this.index.reimage(place, image_bytes as u32);
+                database.index.reimage(place, image_bytes as u32);
             }
         }
     }
@@ -253,8 +245,8 @@ impl Pass {
     }
 
     /// Ends the pass. If it is complete, the database gets the file. Returns the list for a root then, without the files themselves.
-    pub fn end(self, partition: &mut Partition, is_complete: bool) -> Option<FileList> {
-        let filed = partition.dbs[usize::from(self.db)].filed.as_mut()?;
+    pub(crate) fn end(self, database: &mut Database, is_complete: bool) -> Option<FileList> {
+        let filed = database.filed.as_mut()?;
         let progress = filed.pass.take().filter(|progress| is_complete && progress.point == POINT_END)?;
         filed.files = filed.files.iter().cloned().chain(self.file).collect();
         (filed.since, filed.newest) = (progress.mark, filed.newest.max(self.newest));
@@ -270,6 +262,6 @@ impl Pass {
     }
 }
 
-fn filed_of(partition: &mut Partition, db: u8) -> &mut Filed {
-    partition.dbs[usize::from(db)].filed.as_mut().expect("a pass runs")
+fn filed_of(database: &mut Database) -> &mut Filed {
+    database.filed.as_mut().expect("a pass runs")
 }

@@ -3,19 +3,27 @@
 //!
 //! Deliberately not here: commands, files, several keys (the node's tests have them).
 
-use super::*;
 use crate::checkpoint::{self, BlockWriter, Header};
+use crate::database::{PieceLimits, Stamp};
+use crate::index::entry::Stored;
 use crate::key_file::Refusal;
-use crate::partition::Stamp;
+use crate::partition::Partition;
+use base::Version;
 use base::{DB_COUNT, PartitionId, Reader, TimeMs};
 use journal::Position;
 use sim::Random;
+use values::effect::stream::ConsumerName;
+use values::effect::{self, Gathered, NAMELESS, stream as stream_effects};
 use values::effect::{
     Effect, put_delete, put_expire, put_hash_delete, put_hash_expire, put_hash_set, put_image, put_set_add,
     put_set_remove, queue as queue_effects, sorted_set as scored_effects,
 };
+use values::home::Home;
+use values::list::End;
 use values::queue::{Failure, JobNumber, JobOptions, JobState, NewJob, Outcome, Repeat, Settings};
 use values::stream::Progress;
+use values::stream::StreamId;
+use values::value::{Kind, Value};
 
 const KEY: &[u8] = b"large";
 const KINDS: [Kind; 7] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Queue, Kind::Bloom];
@@ -316,7 +324,7 @@ fn write(live: &mut Live, kind: Kind, limits: PieceLimits) -> (Vec<u8>, Seen) {
         loop {
             cursor = blocks.add_bucket(&live.partition, db, cursor);
             while blocks.has_large() {
-                let was_begun = live.partition.dbs[0].in_pieces.is_some();
+                let was_begun = live.partition.db(0).is_writing_pieces();
                 blocks.add_piece(&mut live.partition);
                 seen.piece_count += 1;
                 seen.row_count += u64::from(!was_begun);

@@ -9,7 +9,7 @@
 //!
 //! Deliberately not here: the file (`node::access_file`).
 
-use super::{Db, Partition};
+use super::Database;
 use crate::index::entry::{ACCESS_BITS, Meta};
 use base::Version;
 use values::hasher::hash_bytes;
@@ -69,13 +69,14 @@ impl SavedAccess {
     }
 }
 
-impl Partition {
-    /// The clocks that the key files of `db` may lack. `None` if there are none, as when the root has the whole database.
+impl Database {
+    /// The clocks that the key files may lack. `None` if there are none, as when the root has the whole database. `version` is that
+    /// of the partition.
     ///
     /// # Cost
     /// Reads every key in memory, and takes 8 bytes for each.
-    pub fn save_access(&self, db: u8) -> Option<SavedAccess> {
-        let Db { index, filed: Some(filed), .. } = &self.dbs[usize::from(db)] else { return None };
+    pub(crate) fn save_access(&self, version: Version) -> Option<SavedAccess> {
+        let Database { index, filed: Some(filed), .. } = self else { return None };
         let earlier = filed.saved_access.iter().flat_map(|saved| &saved.rows);
         let cold = earlier.filter(|row| u64::from_le_bytes(**row) & LOADED == 0);
         let mut rows = Vec::new();
@@ -84,7 +85,7 @@ impl Partition {
         let mut point = 0;
         while point < POINT_END {
             let end = index.point_after(point, BUCKETS_PER_STEP);
-            self.prefetch_buckets(db, point, BUCKETS_PER_STEP);
+            self.index.prefetch_buckets(point, BUCKETS_PER_STEP);
             index.places_in(&(point..end), |place| {
                 let entry = index.entry(place);
                 rows.push(row_of(hash_bytes(entry.key()), entry.access()));
@@ -92,12 +93,12 @@ impl Partition {
             point = end;
         }
         rows.sort_unstable_by_key(|row| u64::from_le_bytes(*row));
-        (!rows.is_empty()).then_some(SavedAccess { version: self.version, rows })
+        (!rows.is_empty()).then_some(SavedAccess { version, rows })
     }
 
-    /// Gives the keys of `db` their saved clocks. Returns the memory that it keeps for the cold ones.
-    pub fn restore_access(&mut self, db: u8, mut saved: SavedAccess) -> usize {
-        let Some(Db { index, filed, .. }) = self.dbs.get_mut(usize::from(db)) else { return 0 };
+    /// Gives the keys their saved clocks. Returns the memory that it keeps for the cold ones.
+    pub(crate) fn restore_access(&mut self, mut saved: SavedAccess) -> usize {
+        let Database { index, filed, .. } = self;
         let mut places = Vec::new();
         if places.try_reserve_exact(index.len()).is_err() {
             return 0;

@@ -11,7 +11,7 @@
 //! - An entry that is neither newer than the mark, nor noted, nor paged is in the files as it is in memory, with the same home.
 //! - `cold` has the totals of the keys that the files have, and that are neither in the index nor noted.
 
-use super::{Db, Partition, SavedAccess};
+use super::{Database, SavedAccess};
 use crate::index::Index;
 use crate::index::entry::{Entry, Meta, Payload};
 use crate::index::size::KeptSize;
@@ -144,7 +144,7 @@ impl Filed {
     }
 }
 
-impl Db {
+impl Database {
     /// Notes that the entry which the files may have for `key` no longer counts.
     #[inline]
     pub(super) fn note_stale(&mut self, hash: u64, key: &[u8]) {
@@ -170,34 +170,42 @@ impl Db {
             self.note_stale(hash_bytes(key), key);
         }
     }
-}
 
-impl Partition {
-    /// The key files of `db`, oldest first.
-    pub fn key_files(&self, db: u8) -> Option<&Arc<[Arc<KeyFile>]>> {
-        self.dbs[usize::from(db)].filed.as_ref().map(|filed| &filed.files)
+    /// The key files, oldest first.
+    pub fn key_files(&self) -> Option<&Arc<[Arc<KeyFile>]>> {
+        self.filed.as_ref().map(|filed| &filed.files)
     }
 
     /// Has the next pass write `key`, which is in memory, with its access clock.
-    pub(crate) fn note_touched(&mut self, db: u8, key: &[u8]) {
-        if self.may_have_cold_keys {
-            self.dbs[usize::from(db)].note_stale(hash_bytes(key), key);
+    pub(crate) fn note_touched(&mut self, key: &[u8]) {
+        self.note_stale(hash_bytes(key), key);
+    }
+
+    /// Gives up the files, and with them the cold keys.
+    pub(crate) fn drop_key_files(&mut self) {
+        self.filed = None;
+    }
+
+    /// Lets go of the files of a flushed database, so that they can be removed before its memory is freed.
+    pub(crate) fn release_key_files(&mut self) {
+        if let Some(filed) = &mut self.filed {
+            filed.files = Files::default();
         }
     }
 
-    /// The memory of the notes of `db`, which its next pass frees.
-    pub(crate) fn note_bytes(&self, db: u8) -> usize {
-        let notes = self.dbs[usize::from(db)].filed.as_ref().map(|filed| &filed.notes);
+    /// The memory of the notes, which its next pass frees.
+    pub(crate) fn note_bytes(&self) -> usize {
+        let notes = self.filed.as_ref().map(|filed| &filed.notes);
         notes.filter(|notes| !notes.is_empty()).map_or(0, |notes| notes.value_bytes() + notes.table_bytes())
     }
 
-    pub(crate) fn resident_keys(&self, db: u8) -> Vec<Box<[u8]>> {
+    pub(crate) fn resident_keys(&self) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
-        self.index(db).each(|entry| keys.push(entry.key().into()));
+        self.index.each(|entry| keys.push(entry.key().into()));
         keys
     }
 
-    /// Gives a database the files that its root lists. They have markers for the `root_keys`.
+    /// Takes the files that its root lists. They have markers for the `root_keys`.
     pub(crate) fn adopt_key_files(
         &mut self,
         list: &FileList,
@@ -206,44 +214,42 @@ impl Partition {
         cold: Totals,
         root_keys: &[Box<[u8]>],
     ) {
-        self.may_have_cold_keys |= 0 < cold.key_count;
-        self.used_dbs |= 1 << list.db;
         let mut filed = Box::new(Filed { files, since: Some(since), cold, newest: list.newest, ..*Filed::new() });
         for key in root_keys {
             filed.note(hash_bytes(key), key, Note::Absent);
         }
-        self.dbs[usize::from(list.db)].filed = Some(filed);
+        self.filed = Some(filed);
     }
 
-    /// Replaces the `merged` files of `db` by `new`, if it still has them. Returns whether it did.
-    pub(crate) fn replace_key_files(&mut self, db: u8, merged: &[Arc<KeyFile>], new: Option<Arc<KeyFile>>) -> bool {
-        let Some(filed) = &mut self.dbs[usize::from(db)].filed else { return false };
+    /// Replaces the `merged` files by `new`, if it still has them. Returns whether it did.
+    pub(crate) fn replace_key_files(&mut self, merged: &[Arc<KeyFile>], new: Option<Arc<KeyFile>>) -> bool {
+        let Some(filed) = &mut self.filed else { return false };
         let Some(first) = filed.files.iter().position(|file| Arc::ptr_eq(file, &merged[0])) else { return false };
         let (before, after) = (&filed.files[..first], &filed.files[first + merged.len()..]);
         filed.files = before.iter().cloned().chain(new).chain(after.iter().cloned()).collect();
         true
     }
 
-    /// Has the next pass write all keys of `db` that are in memory. If none is cold, it gives up the files.
-    pub fn forget_changes(&mut self, db: u8) {
-        if let Some(filed) = &mut self.dbs[usize::from(db)].filed {
+    /// Has the next pass write all keys that are in memory. If none is cold, it gives up the files.
+    pub fn forget_changes(&mut self) {
+        if let Some(filed) = &mut self.filed {
             filed.since = None;
             filed.pass.iter_mut().for_each(|pass| pass.mark = None);
         }
     }
 
-    /// The files of `db`, if its next pass would keep them although no key is cold.
-    pub fn optional_key_files(&self, db: u8) -> Option<&Arc<[Arc<KeyFile>]>> {
-        let filed = self.dbs[usize::from(db)].filed.as_ref()?;
+    /// The files, if its next pass would keep them although no key is cold.
+    pub fn optional_key_files(&self) -> Option<&Arc<[Arc<KeyFile>]>> {
+        let filed = self.filed.as_ref()?;
         (filed.since.is_some() && filed.cold.key_count == 0).then_some(&filed.files)
     }
 
-    /// Whether a third of the entries in the files of `db` would be dead after the next pass.
+    /// Whether a third of the entries in the files would be dead after the next pass.
     ///
     /// # Cost
     /// Reads a few hundred entries.
-    pub fn would_be_wasteful(&self, db: u8) -> bool {
-        let Db { index, filed: Some(filed), .. } = &self.dbs[usize::from(db)] else { return false };
+    pub fn would_be_wasteful(&self) -> bool {
+        let Database { index, filed: Some(filed), .. } = self else { return false };
         let (mut cursor, mut seen_count, mut changed_count) = (0, 0, 0);
         loop {
             cursor = index.scan(cursor, |entry| {
@@ -255,7 +261,7 @@ impl Partition {
             }
         }
         let (key_count, change_count) =
-            (self.entry_count(db) as u64, index.len() as u64 * changed_count / seen_count.max(1));
+            (self.entry_count() as u64, index.len() as u64 * changed_count / seen_count.max(1));
         key_count + key_count / 2
             < filed.files.iter().map(|file| file.held.listed.entry_count).sum::<u64>() + change_count
     }
