@@ -12,7 +12,7 @@
 //! | `string`, `hash`, `list` … | how changes to values of one type are applied |
 //! | `collection` | the code that all collection types share |
 //! | `expiry` | the deadlines of all databases |
-//! | `names` | the ordered index of blob names |
+//! | `blobs`, `job_bodies` | the order of blob names; the files and job bodies that a batch needs or frees |
 //! | `homes`, `loads`, `passes`, `conversion` | have a [`Database`] spill, load, write and page its keys, and count the memory |
 //! | `resident_pages` | how pages leave memory |
 //! | `waiting`, `watching` | blocked commands, and watched keys |
@@ -28,6 +28,7 @@
 //! - A collection without elements does not exist; a stream may be empty.
 //! - The key of an effect is not cold: the caller has [loaded](Partition::load) it.
 
+mod blobs;
 mod bloom_filter;
 mod collection;
 mod conversion;
@@ -35,14 +36,15 @@ mod expiry;
 mod hash;
 mod homes;
 mod inverse;
+mod job_bodies;
 mod list;
 mod loads;
-mod names;
 mod passes;
 mod queue;
 mod release;
 mod repair;
 mod resident_pages;
+mod run;
 mod set;
 mod sorted_set;
 mod stream;
@@ -52,6 +54,7 @@ mod undo;
 pub mod waiting;
 pub mod watching;
 
+pub use blobs::Blobs;
 pub use expiry::ExpiredCounts;
 pub use passes::FILED_BYTES_MIN;
 pub use repair::PagingStep;
@@ -63,10 +66,9 @@ use crate::index::Index;
 use crate::index::entry::{Meta, Payload, Stored};
 use crate::index::size::Sizes;
 use crate::partition::waiting::Waiting;
-use crate::record::names::BlobFileChanges;
 use base::{DB_COUNT, PartitionId, SharedBytes, TimeMs, Truncated, Version};
+use job_bodies::BodyChanges;
 use journal::Position;
-use names::Bodies;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use string::payload_of;
@@ -76,7 +78,7 @@ use values::effect::{Applied, Effect};
 use values::hasher::hash_bytes;
 use values::home::Home;
 use values::pages::{Pager, SegmentPin};
-use values::queue::{Added, JobNumber, SharedBodyId};
+use values::queue::Added;
 use values::table::Place;
 use values::value::{Kind, Value};
 
@@ -142,15 +144,9 @@ pub struct Partition {
     unsettled_dbs: u64,
     /// The journal positions of recently added jobs.
     pub(crate) added: Added,
-    /// Body strings, each with whether it became unneeded or needed again; see [`Partition::take_unneeded`].
-    unneeded: Vec<((u8, JobNumber), bool)>,
-    /// See [`Partition::take_references`].
-    references: Vec<(u8, SharedBodyId, i64)>,
-    /// The keys of [`NAMES_DB`] in sorted order, because blob names are listed in order.
-    name_keys: BTreeSet<Box<[u8]>>,
-    bodies: Bodies,
-    /// The blob file changes of the batch that is being applied.
-    blob_file_changes: BlobFileChanges,
+    pub(crate) job_bodies: BodyChanges,
+    /// What it keeps beside the keys of blobs.
+    pub blobs: Blobs,
     pub(crate) pager: Arc<Pager>,
     /// The paged collections, by database and key.
     paged_keys: BTreeSet<(u8, Box<[u8]>)>,
@@ -185,11 +181,8 @@ impl Partition {
             used_dbs: 0,
             unsettled_dbs: 0,
             added: Added::default(),
-            unneeded: Vec::new(),
-            references: Vec::new(),
-            name_keys: BTreeSet::new(),
-            bodies: Bodies::default(),
-            blob_file_changes: BlobFileChanges::default(),
+            job_bodies: BodyChanges::default(),
+            blobs: Blobs::default(),
             pager: Pager::new(id),
             paged_keys: BTreeSet::new(),
             is_undoable: false,
@@ -388,8 +381,8 @@ impl Partition {
             Effect::Bloom { key, change } => self.change_filter(db, key, *change, stamp)?,
             Effect::Run { key, change } => self.change_run(db, key, change, stamp),
             Effect::BlobFiles { kept, dropped } => {
-                self.blob_file_changes.kept.extend(kept.file_ids());
-                self.blob_file_changes.dropped.extend(dropped.file_ids());
+                self.blobs.file_changes.kept.extend(kept.file_ids());
+                self.blobs.file_changes.dropped.extend(dropped.file_ids());
                 Applied::default()
             }
             Effect::Receipt(_) => Applied::default(),
@@ -448,10 +441,10 @@ impl Partition {
             Put::Inserted => {
                 self.used_dbs |= 1 << db;
                 if db == NAMES_DB {
-                    self.name_keys.insert(key.into());
+                    self.blobs.add_name_key(key);
                 }
                 if db == BODIES_DB && !matches!(self.index(db).entry(place).stored(), Stored::Spilled) {
-                    self.bodies.note(key, self.index(db).entry(place).value_bytes());
+                    self.blobs.note_body(key, self.index(db).entry(place).value_bytes());
                 }
             }
             Put::Replaced { value, had_expired } => {
@@ -473,7 +466,7 @@ impl Partition {
         let value = self.db_mut(db).delete(hash, key, place);
         self.note_gone(db, key, value.as_deref());
         if db == NAMES_DB {
-            self.name_keys.remove(key);
+            self.blobs.remove_name_key(key);
         }
         self.discard(value);
         self.expired.key_count += u64::from(expired);
@@ -552,8 +545,7 @@ impl Partition {
             return false;
         }
         self.insert_entry(db, key, payload, meta);
-        self.unneeded.clear();
-        self.references.clear();
+        self.job_bodies.clear();
         true
     }
 

@@ -271,7 +271,7 @@ fn replay_locked(
         }
         partition.revealed = partition.revealed.max(end);
         partition.note_jobs();
-        keyspace.note_blob_file_changes(end, partition.take_blob_file_changes());
+        keyspace.note_blob_file_changes(end, partition.blobs.take_file_changes());
         if partition.has_garbage() {
             garbage.append(&mut partition.take_garbage());
         }

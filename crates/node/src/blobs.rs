@@ -207,7 +207,7 @@ impl Node {
     pub(crate) fn spill_blobs(&self) {
         for id in self.keyspace.ids() {
             let mut partition = self.keyspace.lock(id);
-            let keys = partition.take_bodies(BODIES_BYTES_MAX);
+            let keys = partition.blobs.take_bodies(BODIES_BYTES_MAX);
             if keys.is_empty() {
                 continue;
             }

@@ -95,7 +95,7 @@ impl Node {
             if partition.has_queues {
                 used = used.with(Features::QUEUES);
             }
-            if partition.name_keys(b"").any(|key| key != keyspace::record::names::BLOB_COPIES_KEY) {
+            if partition.blobs.name_keys(b"").any(|key| key != keyspace::record::names::BLOB_COPIES_KEY) {
                 used = used.with(Features::BLOBS);
             }
         }

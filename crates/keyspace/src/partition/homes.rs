@@ -140,7 +140,7 @@ impl Partition {
         let bytes = self.db_mut(db).promote(hash, place, payload);
         self.pager.headroom().take(bytes);
         if db == BODIES_DB {
-            self.bodies.note(key, image_bytes);
+            self.blobs.note_body(key, image_bytes);
         }
         Ok(true)
     }

@@ -2,10 +2,8 @@
 
 use super::{Applied, Partition, Stamp};
 use crate::index::entry::Stored;
-use std::collections::BTreeMap;
-use values::databases::bodies_db;
 use values::effect::queue::QueueChange;
-use values::queue::{JobNumber, Queue, SharedBodyId};
+use values::queue::Queue;
 use values::value::{Kind, Value};
 
 impl Partition {
@@ -28,8 +26,8 @@ impl Partition {
                 Value::Queue(queue) => (change.apply(queue), queue.take_unneeded(), queue.take_released()),
                 _ => Default::default(),
             });
-        self.note_unneeded(db, unneeded);
-        self.note_released(db, released);
+        self.job_bodies.note_unneeded(db, unneeded);
+        self.job_bodies.note_released(db, released);
         applied
     }
 
@@ -49,8 +47,8 @@ impl Partition {
     pub(super) fn note_gone(&mut self, db: u8, key: &[u8], value: Option<&Value>) {
         if let Some(Value::Queue(queue)) = value {
             self.waiting.free_all_jobs(self.logical(db), key);
-            self.note_unneeded(db, queue.strings().collect());
-            self.note_released(db, queue.shared_bodies());
+            self.job_bodies.note_unneeded(db, queue.strings().collect());
+            self.job_bodies.note_released(db, queue.shared_bodies());
         }
     }
 
@@ -58,7 +56,7 @@ impl Partition {
     pub(super) fn note_flushed(&mut self, db: u8) {
         let mut released = Vec::new();
         self.each_queue(db, |_, queue| released.extend(queue.shared_bodies()));
-        self.note_released(db, released);
+        self.job_bodies.note_released(db, released);
     }
 
     /// Notes that a database is about to be flushed without its job bodies, and that some queues will be put back.
@@ -72,10 +70,10 @@ impl Partition {
                 unneeded.extend(queue.strings());
             }
         });
-        self.note_unneeded(db, unneeded);
+        self.job_bodies.note_unneeded(db, unneeded);
         // The flush releases the shared bodies of all queues.
         for id in shared {
-            self.note_references(db, id, 1);
+            self.job_bodies.note_references(db, id, 1);
         }
     }
 
@@ -93,62 +91,11 @@ impl Partition {
         }
     }
 
-    fn note_released(&mut self, db: u8, released: impl IntoIterator<Item = SharedBodyId>) {
-        for id in released {
-            self.note_references(db, id, -1);
-        }
-    }
-
-    /// Notes by how much the number of jobs in `db` that refer to a shared body has changed.
-    pub(crate) fn note_references(&mut self, db: u8, id: SharedBodyId, change: i64) {
-        self.references.push((bodies_db(db), id, change));
-    }
-
-    /// Whether [`Partition::take_references`] has anything to return.
-    #[inline]
-    pub(crate) fn has_references(&self) -> bool {
-        !self.references.is_empty()
-    }
-
-    /// The changes of reference counts, each with the database of its shared body. A transaction applies them. A replay
-    /// finds the new counts in the journal.
-    pub(crate) fn take_references(&mut self) -> Vec<(u8, SharedBodyId, i64)> {
-        std::mem::take(&mut self.references)
-    }
-
-    fn note_unneeded(&mut self, db: u8, strings: Vec<JobNumber>) {
-        if !strings.is_empty() {
-            self.unneeded.extend(strings.into_iter().map(|string| ((bodies_db(db), string), true)));
-        }
-    }
-
-    /// Notes that a copy of a queue needs a body string, which the queue that it replaced may have had, too.
-    pub(crate) fn note_needed(&mut self, db: u8, string: JobNumber) {
-        self.unneeded.push(((bodies_db(db), string), false));
-    }
-
     /// Notes that the last batch, which may have added jobs, ends at `revealed`.
     pub(crate) fn note_jobs(&mut self) {
         if self.has_queues {
             self.added.note(self.version, self.revealed);
         }
-    }
-
-    /// Whether [`Partition::take_unneeded`] may return anything.
-    #[inline]
-    pub(crate) fn has_unneeded(&self) -> bool {
-        !self.unneeded.is_empty()
-    }
-
-    /// The strings of bodies whose last job is gone, each with its database. A transaction deletes them. A replay finds
-    /// these deletions in the journal.
-    pub(crate) fn take_unneeded(&mut self) -> Vec<(u8, JobNumber)> {
-        if self.unneeded.is_empty() {
-            return Vec::new();
-        }
-        let mut latest = BTreeMap::new();
-        latest.extend(std::mem::take(&mut self.unneeded));
-        latest.into_iter().filter_map(|(string, is_unneeded)| is_unneeded.then_some(string)).collect()
     }
 }
 
@@ -158,7 +105,7 @@ mod tests {
     use base::{PartitionId, Reader, TimeMs, Version};
     use values::effect::Effect;
     use values::effect::queue::{RemovalReason, put_add, put_remove};
-    use values::queue::{JobOptions, NewJob};
+    use values::queue::{JobNumber, JobOptions, NewJob};
 
     #[test]
     fn a_key_with_an_empty_queue_is_deleted() {

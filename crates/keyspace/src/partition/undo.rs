@@ -17,6 +17,7 @@
 //! Invariants: a rollback reads nothing from disk. The log is empty while the partition is unlocked.
 
 use super::inverse::{Inverse, detach_removed};
+use super::job_bodies::BodyMark;
 use super::release::SPILLED_BYTES_MIN;
 use super::{Applied, Database, ExpiredCounts, Flushed, Garbage, Partition, Stamp, has_expired};
 use crate::index::entry::{EntryRef, Meta, Payload, Stored};
@@ -64,8 +65,7 @@ pub(crate) struct UndoMark {
     /// The floor before the savepoint.
     floor: usize,
     expired: ExpiredCounts,
-    unneeded_count: usize,
-    reference_count: usize,
+    job_bodies: BodyMark,
     kept_file_count: usize,
     dropped_file_count: usize,
 }
@@ -234,10 +234,9 @@ impl Partition {
             step_count: self.undo.steps.len(),
             byte_count: self.undo.bytes.len(),
             expired: self.expired,
-            unneeded_count: self.unneeded.len(),
-            reference_count: self.references.len(),
-            kept_file_count: self.blob_file_changes.kept.len(),
-            dropped_file_count: self.blob_file_changes.dropped.len(),
+            job_bodies: self.job_bodies.mark(),
+            kept_file_count: self.blobs.file_changes.kept.len(),
+            dropped_file_count: self.blobs.file_changes.dropped.len(),
         }
     }
 
@@ -448,10 +447,9 @@ impl Partition {
         bytes.truncate(target.byte_count);
         self.undo.heap_bytes = target.heap_bytes;
         (self.undo.bytes, self.undo.floor, self.expired) = (bytes, target.step_count, target.expired);
-        self.unneeded.truncate(target.unneeded_count);
-        self.references.truncate(target.reference_count);
-        self.blob_file_changes.kept.truncate(target.kept_file_count);
-        self.blob_file_changes.dropped.truncate(target.dropped_file_count);
+        self.job_bodies.roll_back(target.job_bodies);
+        self.blobs.file_changes.kept.truncate(target.kept_file_count);
+        self.blobs.file_changes.dropped.truncate(target.dropped_file_count);
         if mark.is_some() { self.is_undoable = true } else { self.end_undo() }
     }
 

@@ -60,8 +60,7 @@ impl<'b> BatchReplay<'b> {
             }
             self.apply(partition, db, &effect, fetch)?;
         }
-        partition.take_unneeded();
-        partition.take_references();
+        partition.job_bodies.clear();
         partition.set_version(self.stamp.version.max(partition.version()));
         Ok(None)
     }

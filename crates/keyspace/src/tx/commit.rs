@@ -109,8 +109,8 @@ impl Tx<'_> {
                 version = part.guard.version();
             }
             revealed = revealed.max(part.guard.revealed);
-            if part.guard.has_blob_file_changes() {
-                self.keyspace.note_blob_file_changes(part.guard.revealed, part.guard.take_blob_file_changes());
+            if part.guard.blobs.has_file_changes() {
+                self.keyspace.note_blob_file_changes(part.guard.revealed, part.guard.blobs.take_file_changes());
             }
             if part.guard.has_garbage() {
                 garbage.append(&mut part.guard.take_garbage());
@@ -127,13 +127,13 @@ impl Tx<'_> {
     /// Journals the changes. Returns whether there were any.
     #[inline(always)]
     pub(super) fn commit_changes(&mut self) -> bool {
-        if self.parts.iter().any(|part| part.guard.has_references()) {
+        if self.parts.iter().any(|part| part.guard.job_bodies.has_references()) {
             self.update_reference_counts();
         }
         let (journal, time) = (self.journal, self.expiry_cutoff);
         match &mut self.parts {
             Parts::One(part) => {
-                if part.guard.has_unneeded() {
+                if part.guard.job_bodies.has_unneeded() {
                     part.delete_unneeded(time);
                 }
                 let wrote = part.effect_count > 0;
@@ -143,7 +143,10 @@ impl Tx<'_> {
                 wrote
             }
             Parts::Several(parts) => {
-                parts.iter_mut().filter(|part| part.guard.has_unneeded()).for_each(|part| part.delete_unneeded(time));
+                parts
+                    .iter_mut()
+                    .filter(|part| part.guard.job_bodies.has_unneeded())
+                    .for_each(|part| part.delete_unneeded(time));
                 let mut changed = parts.iter_mut().filter(|part| part.effect_count > 0);
                 match (changed.next(), changed.next()) {
                     (None, _) => false,

@@ -113,7 +113,7 @@ impl Tx<'_> {
         let mut names = Vec::new();
         let walked = self.each_partition(base::PartitionId(0), |partition, _| {
             let mut from = Vec::new();
-            while let Some((owner, found)) = partition.name_keys(&from).next().and_then(owner_of) {
+            while let Some((owner, found)) = partition.blobs.name_keys(&from).next().and_then(owner_of) {
                 if found == end {
                     names.push(owner.to_vec());
                 }
@@ -238,7 +238,7 @@ impl Tx<'_> {
             return;
         }
         let all = list.run_key(b"");
-        let following = self.parts[part].guard.name_keys(key).skip(1).take_while(|key| key.starts_with(&all));
+        let following = self.parts[part].guard.blobs.name_keys(key).skip(1).take_while(|key| key.starts_with(&all));
         let keys: Vec<Vec<u8>> = following.take(FETCHED_RUNS_MAX - 1).map(<[u8]>::to_vec).collect();
         for key in keys {
             if let Some((found @ FoundKey { is_spilled: true, .. }, _)) = self.peek_at(part, NAMES_DB, &key) {
@@ -254,7 +254,7 @@ impl Tx<'_> {
 
     /// The key of the run whose range contains `name`. `None` if no run starts at or before it.
     fn run_with(&self, part: usize, list: List<'_>, name: &[u8]) -> Option<Vec<u8>> {
-        let key = self.parts[part].guard.name_key_before(&list.run_key(name))?;
+        let key = self.parts[part].guard.blobs.name_key_before(&list.run_key(name))?;
         (*list.run_key(b"") <= *key).then(|| key.to_vec())
     }
 
@@ -266,14 +266,14 @@ impl Tx<'_> {
 
     /// The key of the next run of the list.
     fn run_after(&self, part: usize, list: List<'_>, key: &[u8]) -> Option<Vec<u8>> {
-        let next = self.parts[part].guard.name_keys(key).find(|next| *next != key)?;
+        let next = self.parts[part].guard.blobs.name_keys(key).find(|next| *next != key)?;
         next.starts_with(&list.run_key(b"")).then(|| next.to_vec())
     }
 
     /// Removes all names of a list.
     pub fn remove_list(&mut self, list: List<'_>) {
         let (part, all) = (self.part_of(list.bucket()), list.run_key(b""));
-        let keys = self.parts[part].guard.name_keys(&all).take_while(|key| key.starts_with(&all));
+        let keys = self.parts[part].guard.blobs.name_keys(&all).take_while(|key| key.starts_with(&all));
         for key in keys.map(<[u8]>::to_vec).collect::<Vec<_>>() {
             self.change_unannotated(part, |out| effect::put_delete(out, NAMES_DB, &key));
         }

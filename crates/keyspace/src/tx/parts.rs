@@ -70,7 +70,7 @@ impl<'a> Part<'a> {
         self.attach_value();
         self.single_put = None;
         let stamp = Stamp { version: self.guard.version().next(), time, home: Home::PENDING, access: 0 };
-        for (db, string) in self.guard.take_unneeded() {
+        for (db, string) in self.guard.job_bodies.take_unneeded() {
             let name = string.string_name();
             if self.guard.find(db, &name).is_some() {
                 effect::put_delete(&mut self.effects, db, &name);

@@ -157,7 +157,7 @@ impl Tx<'_> {
         if let Some(id) = job.options.shared_body {
             let part = self.part_of(key);
             let db = self.parts[part].guard.physical(self.db);
-            self.parts[part].guard.note_references(db, id, 1);
+            self.parts[part].guard.job_bodies.note_references(db, id, 1);
         } else if is_large {
             let part = self.part_of(key);
             let db = self.parts[part].guard.physical(self.db);

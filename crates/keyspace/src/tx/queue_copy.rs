@@ -107,12 +107,12 @@ impl Tx<'_> {
         for (string, value) in bodies.strings {
             let name = string.string_name();
             self.change_unannotated(part, |out| effect::put_string(out, bodies_db(db), &name, None, &value));
-            self.parts[part].guard.note_needed(db, string);
+            self.parts[part].guard.job_bodies.note_needed(db, string);
         }
         for (id, count, value) in bodies.shared {
             let (last, name) = (self.lock_last_partition(), body_name(id));
             self.change_unannotated(last, |out| effect::put_string(out, bodies_db(db), &name, None, &value));
-            self.parts[last].guard.note_references(db, id, count);
+            self.parts[last].guard.job_bodies.note_references(db, id, count);
         }
     }
 }

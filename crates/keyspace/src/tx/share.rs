@@ -42,8 +42,7 @@ impl Tx<'_> {
                 }
             }
             // The bodies of the jobs are gone, too.
-            self.parts[part].guard.take_unneeded();
-            self.parts[part].guard.take_references();
+            self.parts[part].guard.job_bodies.clear();
         }
     }
 }

@@ -68,7 +68,7 @@ impl Tx<'_> {
         self.change_unannotated(part, |out| {
             effect::put_string(out, bodies_db(db), &body_name(id), None, body);
         });
-        self.parts[part].guard.note_references(db, id, 0);
+        self.parts[part].guard.job_bodies.note_references(db, id, 0);
         Some(id)
     }
 
@@ -86,7 +86,7 @@ impl Tx<'_> {
     #[cold]
     pub(super) fn update_reference_counts(&mut self) {
         let mut changes = BTreeMap::<(u8, SharedBodyId), i64>::new();
-        for (db, id, change) in self.parts.iter_mut().flat_map(|part| part.guard.take_references()) {
+        for (db, id, change) in self.parts.iter_mut().flat_map(|part| part.guard.job_bodies.take_references()) {
             *changes.entry((db, id)).or_default() += change;
         }
         let part = self.lock_last_partition();

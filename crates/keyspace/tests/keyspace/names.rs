@@ -46,7 +46,7 @@ impl World {
     /// Spills all runs.
     fn spill(&self) {
         let mut partition = self.keyspace.lock(self.keyspace.partition_of(BUCKET));
-        let keys: Vec<Vec<u8>> = partition.name_keys(b"").map(<[u8]>::to_vec).collect();
+        let keys: Vec<Vec<u8>> = partition.blobs.name_keys(b"").map(<[u8]>::to_vec).collect();
         for key in keys {
             let place = partition.find(NAMES_DB, &key).expect("it was just listed");
             if !partition.index(NAMES_DB).entry(place).home().is_known() {
