@@ -27,6 +27,9 @@ const FULL_DISK_REPLIES_BYTES_MAX: usize = 256;
 const CARRIED_BYTES_MAX: usize = 16 << 10;
 const LACKS_REPLIES: u8 = 1 << 7;
 
+const _: () = assert!(DB_COUNT <= LACKS_REPLIES as usize, "the flag shares a byte with the database");
+const _: () = assert!(CARRIED_BYTES_MAX < REPLIES_BYTES_MAX, "earlier replies leave room for that of the write");
+
 /// Identifies a call in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId {
@@ -114,11 +117,13 @@ impl Receipts {
     /// The next receipt. It has the replies that no receipt has yet, of which the last one ends `written`, unless they exceed
     /// `bytes_max`.
     fn encode_next(&mut self, db: DbId, written: Option<&[u8]>, bytes_max: usize) -> &[u8] {
+        assert!(db.index() < DB_COUNT, "a reader refuses any other database");
         let fitting = written.filter(|written| written.len() <= self.start + bytes_max);
         self.encoded.clear();
         self.call.put(&mut self.encoded);
         self.encoded.push(db.0 | if fitting.is_none() { LACKS_REPLIES } else { 0 });
         if let Some(written) = fitting {
+            assert!(self.ends.is_sorted(), "a receipt has each reply once, and in order");
             let mut start = self.start;
             for end in self.ends.iter().copied().chain([written.len()]) {
                 if start < end {
@@ -130,6 +135,7 @@ impl Receipts {
         if let Some(written) = written {
             self.skip_replies(written.len());
         }
+        debug_assert!(Receipt::decode(&self.encoded).is_ok_and(|read| read.call == self.call && read.db == db));
         &self.encoded
     }
 

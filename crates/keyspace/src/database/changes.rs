@@ -225,6 +225,8 @@ impl Database {
     pub(crate) fn replace_key_files(&mut self, merged: &[Arc<KeyFile>], new: Option<Arc<KeyFile>>) -> bool {
         let Some(filed) = &mut self.filed else { return false };
         let Some(first) = filed.files.iter().position(|file| Arc::ptr_eq(file, &merged[0])) else { return false };
+        let is_same = |(own, merged)| Arc::ptr_eq(own, merged);
+        assert!(filed.files[first..].iter().zip(merged).all(is_same), "merged files are consecutive");
         let (before, after) = (&filed.files[..first], &filed.files[first + merged.len()..]);
         filed.files = before.iter().cloned().chain(new).chain(after.iter().cloned()).collect();
         true

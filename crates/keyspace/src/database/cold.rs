@@ -238,6 +238,7 @@ impl Database {
         let entry = self.index.entry(place);
         let (has_fields, bytes) = (self.fields_deadline(&entry).is_some(), entry.heap_bytes());
         let filed = self.filed.as_mut().expect("the files have it");
+        assert!(filed.pass.is_none(), "no key leaves memory during a pass, which would count it twice");
         filed.cold.add(&entry, has_fields);
         filed.absent = None;
         if let Some(saved) = &mut filed.saved_access {

@@ -121,6 +121,7 @@ impl Pass {
                 index.point_after(start, BUCKETS_PER_RANGE).min(filed.notes.point_after(start, BUCKETS_PER_RANGE));
             self.add_range(database, &(start..end), host);
             let pass = filed_of(database).pass.as_mut().expect("it was just seen");
+            assert!(pass.point < end, "a pass visits each key once");
             pass.point = end;
             if end == POINT_END {
                 return false;

@@ -44,6 +44,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &EntryRef<'_>, fields: Option<
         put_expires(out, fields);
     }
     if by_home {
+        assert!(meta.home.is_known(), "a file refers only to a value that the journal has");
         out.extend_from_slice(&meta.home.0.to_le_bytes());
         put_varint(out, entry.value_bytes() as u64);
         return entry.value_bytes();

@@ -182,6 +182,7 @@ impl<'o> Merge<'o> {
         let Some((newest, older)) = least.and_then(|index| self.cursors[index..].split_first_mut()) else {
             return Ok(None);
         };
+        assert!(self.ranks.contains(&newest.rank), "a cursor stops only inside the range");
         newest.is_spent = true;
         for cursor in older {
             cursor.is_spent = cursor.sort_key() == newest.sort_key();

@@ -57,6 +57,15 @@ fn has(file: &KeyFile, key: &[u8]) -> Result<bool, FileError> {
 }
 
 #[test]
+#[should_panic = "the keys of a file are written in order"]
+fn a_file_that_no_reader_would_accept_is_not_written() {
+    let mut writer = Writer::create(&store(&SimDisk::new()), PartitionId(0)).unwrap();
+    for hash in [1, 0] {
+        writer.add(hash, b"entry", NEVER).unwrap();
+    }
+}
+
+#[test]
 fn a_file_in_another_order_and_every_flipped_bit_are_refused() {
     let (disk, keys): (_, Vec<_>) = (SimDisk::new(), (0..60).map(|number| vec![number; 100]).collect());
     let held = Arc::clone(&write(&store(&disk), &keys).held);

@@ -38,6 +38,7 @@ pub(crate) struct Writer {
     file: Arc<dyn File>,
     /// `bytes` leaves out the buffer.
     listed: Listed,
+    last_rank: u64,
     buffer: Vec<u8>,
     block: Option<Part>,
     body: Vec<u8>,
@@ -61,6 +62,7 @@ impl Writer {
             listed: Listed { id: name.id, bytes: 0, entry_count: 0, index_offset: 0, due: NEVER },
             name,
             file,
+            last_rank: 0,
             block: None,
             body: Vec::new(),
             skipped_count: 0,
@@ -75,6 +77,8 @@ impl Writer {
 
     /// Appends an entry or a marker, which must come after all earlier ones.
     pub fn add(&mut self, hash: u64, entry: &[u8], due: TimeMs) -> io::Result<()> {
+        assert!(self.last_rank <= rank_of(hash), "the keys of a file are written in order");
+        self.last_rank = rank_of(hash);
         let padding_bytes = self.padding_before(entry);
         if (BLOCK_BYTES <= self.body.len() || padding_bytes.is_some()) && self.hashes.last() != Some(&hash) {
             self.end_block(padding_bytes.unwrap_or(0));
@@ -155,6 +159,7 @@ impl Writer {
 
     /// Writes the rest of the file, which must have an entry.
     pub fn finish(mut self) -> io::Result<Arc<KeyFile>> {
+        assert!(0 < self.listed.entry_count, "a key file has an entry");
         self.end_block(0);
         self.end_group();
         self.listed.index_offset = self.offset();

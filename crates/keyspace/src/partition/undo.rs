@@ -146,6 +146,8 @@ impl UndoLog {
     }
 
     fn push(&mut self, db: u8, key: &[u8], saved: Saved) {
+        let awaits_value = |step: &Step| matches!(step.saved, Saved::Whole(_, Former::Moved(None, _)));
+        assert!(!self.steps.last().is_some_and(awaits_value), "a removed value is kept before the next change");
         let key = self.store(key);
         self.steps.push(Step { db, key, saved });
         self.count_step(self.steps.len() - 1);
@@ -228,6 +230,7 @@ impl Partition {
 
     /// The present state, for [`Partition::roll_back`].
     pub(crate) fn undo_mark(&mut self) -> UndoMark {
+        assert!(self.is_undoable, "only a log has marks");
         UndoMark {
             floor: std::mem::replace(&mut self.undo.floor, self.undo.steps.len()),
             heap_bytes: self.undo.heap_bytes,
@@ -240,6 +243,12 @@ impl Partition {
         }
     }
 
+    fn assert_valid(&self, mark: &UndoMark) {
+        assert!(self.is_undoable, "a mark ends with its log");
+        assert!(mark.step_count <= self.undo.steps.len(), "a rollback ends all later marks");
+        assert!(mark.byte_count <= self.undo.bytes.len(), "the bytes of a step stay as long as the step");
+    }
+
     /// About the memory that the log adds to that of the keys.
     #[inline]
     pub(crate) fn undo_bytes(&self) -> usize {
@@ -249,6 +258,7 @@ impl Partition {
 
     /// Gives up the latest mark, and drops what only a rollback to it needs.
     pub(crate) fn release_mark(&mut self, mark: &UndoMark) {
+        self.assert_valid(mark);
         let log = &mut self.undo;
         (log.floor, log.heap_bytes) = (mark.step_count, mark.heap_bytes);
         for step in &log.steps[mark.step_count..] {
@@ -439,6 +449,7 @@ impl Partition {
     /// About that of the changes. A paged collection takes time in proportion to its directory.
     pub(crate) fn roll_back(&mut self, mark: Option<UndoMark>, now: TimeMs) {
         let target = mark.unwrap_or(self.undo.start);
+        self.assert_valid(&target);
         let mut bytes = std::mem::take(&mut self.undo.bytes);
         self.is_undoable = false;
         while let Some(Step { db, key, saved }) = self.undo.pop_above(target.step_count) {
@@ -504,5 +515,22 @@ impl Former {
                 Payload::Boxed { value, image_bytes }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic = "a rollback ends all later marks"]
+    fn a_mark_cannot_be_used_after_a_rollback_to_an_earlier_one() {
+        let mut partition = Partition::new(base::PartitionId(0));
+        partition.begin_undo();
+        let earlier = partition.undo_mark();
+        partition.put_string(0, b"key", None, b"value", &stamp_of(Version(1)));
+        let later = partition.undo_mark();
+        partition.roll_back(Some(earlier), TimeMs(0));
+        partition.roll_back(Some(later), TimeMs(0));
     }
 }

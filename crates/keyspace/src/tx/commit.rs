@@ -9,6 +9,7 @@ use crate::partition::Garbage;
 use crate::record::batch::{self, Batch};
 use base::Version;
 use journal::{Appended, Journal, RecordHead, RecordKind, Reserve};
+use values::effect::read_receipts;
 
 impl Tx<'_> {
     /// Journals the changes as one record and unlocks. Values that were removed go to `garbage`.
@@ -56,6 +57,7 @@ impl Tx<'_> {
         values::effect::put_receipt(&mut part.effects, receipt);
         let added_bytes = part.effects.len() - end;
         part.effects.rotate_right(added_bytes);
+        debug_assert_eq!(read_receipts(&part.effects).next(), Some(receipt), "readers look only at the front");
     }
 
     /// Ends without journaling anything, for a temporary keyspace whose changes are discarded. Removed values go to

@@ -119,6 +119,7 @@ impl Server {
             let (recent, server) =
                 (cluster.recent(after, terms.clone().min()?..=terms.max()?).await?, Arc::clone(self));
             let answers = run_blocking(move || read_answers(&server.node.journal, &recent, &tickets)).await;
+            assert_eq!(answers.len(), senders.len(), "each caller gets the answer to its own ticket");
             // A caller may have given up.
             senders.into_iter().zip(answers).for_each(|(sender, answer)| drop(sender.send(answer)));
         }
@@ -163,7 +164,9 @@ fn read_answers(journal: &Journal, recent: &Recent, tickets: &[Ticket]) -> Vec<A
             );
             Answer { outcome: Outcome::Unknown, ..Answer::default() }
         } else {
-            answers[&ticket.call].clone()
+            let answer = &answers[&ticket.call];
+            assert_eq!(answer.ends.last().copied().unwrap_or(0), answer.replies.len(), "an answer has whole replies");
+            answer.clone()
         }
     };
     tickets.iter().map(answer_of).collect()
