@@ -1,4 +1,4 @@
-//! Rule on the crates between `config` and `server`: none has a large import cycle.
+//! Rule on `keyspace`, `values` and the crates between `config` and `server`: none has a large import cycle.
 //!
 //! A cycle is a set of files of which each imports all the others, directly or not: a strongly connected component.
 //! Such files can only be understood and moved together. [`crate::imports`] defines what an import is.
@@ -13,8 +13,17 @@ use std::path::Path;
 /// Most files in an import cycle.
 const CYCLE_FILES_MAX: usize = 35;
 /// The rule applies to the crates in these folders.
-const FOLDERS: &[&str] =
-    &["crates/api", "crates/clients", "crates/cluster", "crates/datadir", "crates/net", "crates/ops", "crates/service"];
+const FOLDERS: &[&str] = &[
+    "crates/api",
+    "crates/clients",
+    "crates/cluster",
+    "crates/datadir",
+    "crates/keyspace",
+    "crates/net",
+    "crates/ops",
+    "crates/service",
+    "crates/values",
+];
 
 /// The broken rules, as text.
 pub fn problems(sources: &[Source]) -> Vec<String> {

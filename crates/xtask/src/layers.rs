@@ -1,4 +1,4 @@
-//! Rule on `crates/cluster/src`: a folder imports only the folders below it in [`CLUSTER_LAYERS`].
+//! Rule on the crates `cluster` and `keyspace`: a folder imports only the folders below it in the list of its crate.
 
 use crate::sources::Source;
 use std::path::Path;
@@ -20,12 +20,36 @@ const CLUSTER_LAYERS: &[&str] = &[
 ];
 const CLUSTER_ROOT: &str = "crates/cluster/src";
 
+/// The same for [`KEYSPACE_ROOT`].
+const KEYSPACE_LAYERS: &[&str] = &[
+    "lib",
+    "checksums",
+    "digest",
+    "checkpoint",
+    "replay",
+    "read_ahead",
+    "prefetch",
+    "eviction",
+    "tx",
+    "shard",
+    "partition",
+    "database",
+    "key_file",
+    "record",
+    "index",
+];
+const KEYSPACE_ROOT: &str = "crates/keyspace/src";
+
 /// The forbidden imports, as text.
 pub fn problems(sources: &[Source]) -> Vec<String> {
-    let layer = |file: &Path| CLUSTER_LAYERS.iter().position(|name| *name == module(file));
+    [problems_in(sources, CLUSTER_ROOT, CLUSTER_LAYERS), problems_in(sources, KEYSPACE_ROOT, KEYSPACE_LAYERS)].concat()
+}
+
+fn problems_in(sources: &[Source], root: &str, layers: &[&str]) -> Vec<String> {
+    let layer = |file: &Path| layers.iter().position(|name| *name == module(file));
     let mut problems = Vec::new();
-    for (file, imported) in crate::imports::graph(sources, Path::new(CLUSTER_ROOT)) {
-        let path = format!("{CLUSTER_ROOT}/{}", file.display());
+    for (file, imported) in crate::imports::graph(sources, Path::new(root)) {
+        let path = format!("{root}/{}", file.display());
         let Some(own) = layer(file) else {
             problems.push(format!("{path}: `{}` is not in the list of layers ({})", module(file), file!()));
             continue;
@@ -59,5 +83,17 @@ mod tests {
             assert_eq!(said("shards/mod.rs", planted), [expected]);
         }
         assert!(said("unlisted.rs", "")[0].contains("`unlisted` is not in the list"));
+    }
+
+    #[test]
+    fn a_key_file_knows_no_partition() {
+        let files = [
+            ("lib.rs", "mod key_file; mod partition;"),
+            ("partition.rs", "use crate::key_file::KeyFile;"),
+            ("key_file/mod.rs", "use crate::partition::Partition;"),
+        ];
+        let sources = files.map(|(file, text)| Source { path: Path::new(KEYSPACE_ROOT).join(file), text: text.into() });
+        let expected = "crates/keyspace/src/key_file/mod.rs: imports partition.rs, which is in a higher layer";
+        assert_eq!(problems(&sources), [expected]);
     }
 }
