@@ -13,7 +13,7 @@
 //! pages   db:u8 kind:u8 form:u8=5 key piece:bytes                             before the entry of a paged collection
 //! files   db:u8 0:u8 form:u8=8 extension:bytes list                           after the entries of a database with key files
 //! ```
-//! Little-endian; `key`, `image` and `expires` as in effects, and `access` as in `size.rs`. Each crc is CRC-32C of the bytes before it in the same
+//! Little-endian; `key`, `image` and `expires` as in effects, and `access` as in `index/size.rs`. Each crc is CRC-32C of the bytes before it in the same
 //! part. A block's crc also covers the block's number, so swapped blocks are detected.
 //!
 //! Checkpoints are fuzzy: entries are written bucket by bucket while commands change the partition, each entry with its
@@ -187,7 +187,7 @@ impl BlockWriter {
     /// Large values are postponed: call [`BlockWriter::add_piece`] until none [is left](BlockWriter::has_large).
     ///
     /// # Cost
-    /// One bucket chain: about six entries, whose values are copied up to [`INLINE_BYTES_MAX`] each. If the journal is
+    /// One bucket chain: about six entries, whose values are copied up to `INLINE_BYTES_MAX` each. If the journal is
     /// full, larger values have no home and are copied too, up to the threshold for pieces.
     pub fn add_bucket(&mut self, partition: &Partition, db: u8, cursor: u64) -> u64 {
         partition.index(db).scan(cursor, |entry| self.add_entry(partition.db(db), db, &entry))

@@ -1,6 +1,6 @@
 //! The keys of one database in one partition that are in memory: a table that owns its entries.
 //!
-//! Deliberately not here: effects, deadlines and versions of batches (`partition.rs`), and cold keys (`partition/cold.rs`).
+//! Deliberately not here: deadlines and versions of batches (`database.rs`), and cold keys (`database/cold.rs`).
 //!
 //! Invariants:
 //! - Every slot in the table was made by `build` and is freed exactly once, by `remove`, `replace` or drop.

@@ -1,21 +1,23 @@
-//! Data types, index, partitions, transactions, effects and checkpoints.
+//! The keys of one shard: index, key files, partitions, transactions and checkpoints. Their values are in the crate `values`.
 //!
 //! Does not know: commands, protocols, peers, sockets, clocks. Time and random numbers are passed in.
 //!
-//! | to understand | start at |
+//! A layer imports only those below it, which `cargo xtask tidy` checks (ADR 0086).
+//!
+//! | layer | what it does |
 //! |---|---|
-//! | what a command can do with keys | `tx`: a transaction, with a file for each data type |
-//! | how a change reaches live state | `partition`: `Partition::apply`, with a file for each data type |
-//! | what the journal holds | `batch` and `effect`: the layout of records and of changes |
-//! | how a record becomes state again | `replay` |
-//! | what a checkpoint holds | `checkpoint`, `key_file` |
-//! | how a data type is kept in memory | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue`, `filter` |
-//! | how a collection can be larger than memory | `pages`, `headroom` |
-//! | how buckets and blob names are stored | `names`, `run` |
-//! | which keys are evicted, and which values spill | `victims` |
-//! | which keys a shard serves | `share` |
-//! | how replicas are compared | `checksums` |
-//! | how a key is found | `index`, `table`, `entry` |
+//! | `checksums`, `digest` | compare replicas |
+//! | `checkpoint` | writes and loads the root of a checkpoint |
+//! | `replay` | turns a record into state again |
+//! | `read_ahead`, `prefetch` | start the reads of disk and memory that later commands need |
+//! | `eviction` | chooses what leaves memory |
+//! | `tx` | a transaction: what a command can do with keys, with a file for each data type |
+//! | `shard` | the [`Keyspace`]: all partitions behind their locks, and what they share |
+//! | `partition` | applies and undoes effects, with a file for each data type |
+//! | `database` | owns the place and the size of each key |
+//! | `key_file` | writes, searches and merges the files with cold keys |
+//! | `record` | the layouts of journal records, blob names and annotations |
+//! | `index` | the keys in memory |
 
 pub mod checkpoint;
 pub mod checksums;

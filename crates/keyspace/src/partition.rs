@@ -4,7 +4,7 @@
 //! a follower reaches the same state as the node that ran the command. SET has a fast path: it directly calls the
 //! function that `apply` would call (`put_at`), and encodes the effect only for the journal.
 //!
-//! Effects and entries name *physical* databases (`databases.rs`). The numbers that clients SELECT are mapped through
+//! Effects and entries name *physical* databases (`values::databases`). The numbers that clients SELECT are mapped through
 //! `db_map`. So SWAPDB only exchanges two numbers and moves no key, even while a checkpoint is being written.
 //!
 //! | file | what it holds |
@@ -121,7 +121,7 @@ pub struct Partition {
     garbage: Vec<Garbage>,
     expired: ExpiredCounts,
     /// During recovery: the keys that were loaded from pieces, each with the version up to which it is kept even if it
-    /// is empty. See `pieces.rs`.
+    /// is empty. See `database/pieces.rs`.
     settling: BTreeMap<(u8, Vec<u8>), Version>,
     /// Blocked commands, and watched keys that do not exist.
     pub waiting: Waiting,
@@ -322,7 +322,7 @@ impl Partition {
         !self.garbage.is_empty()
     }
 
-    /// Whether any key here has an annotation (`annotations.rs`).
+    /// Whether any key here has an annotation (`record/annotations.rs`).
     pub fn has_annotations(&self) -> bool {
         (0..DB_COUNT as u8).any(|db| 0 < self.db(annotations_db(db)).entry_count())
     }

@@ -5,7 +5,7 @@
 //! prefetching lets them overlap. (The idea is Valkey's memory access amortization, 2024; here for each connection,
 //! without threads.)
 //!
-//! The address of a key's bucket comes from hints (`table/hints.rs`), without a lock. Each further step reads the
+//! The address of a key's bucket comes from hints (`values::table::BucketHints`), without a lock. Each further step reads the
 //! table, so it tries the partition's lock. A lock instruction waits for the address translation of earlier prefetches. So a
 //! step first collects the addresses of all keys, and then prefetches them together.
 //!

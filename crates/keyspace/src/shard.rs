@@ -1,4 +1,13 @@
-//! All partitions of a node, each behind its own lock.
+//! All partitions of a shard, each behind its own lock.
+//!
+//! | file | what the partitions share |
+//! |---|---|
+//! | `share` | the databases and slots that the shard serves |
+//! | `locks`, `key_set` | the keys that transactions across shards hold |
+//! | `events` | the listener for notifications |
+//! | `stats`, `usage` | counts of keys and bytes |
+//! | `candidates` | the state between two searches for victims |
+//! | `merges` | when key files are merged |
 
 pub(crate) mod candidates;
 pub mod events;

@@ -26,6 +26,9 @@
 //! | `room` | freeing memory under the locks |
 //! | `taken` | counting the elements that were removed, leased or delivered |
 //! | `transfer` | giving a key the pages of another one |
+//! | `catalog`, `library` | rows and function libraries, in hidden databases |
+//! | `moment`, `reserve`, `usage` | the time, and the room that is left in memory, on disk and in a quota |
+//! | `excerpt` | a range of a paged value, for a reply that is sent while it is read |
 //! | `several` | what MULTI and scripts need beyond one command |
 //! | `waiting`, `events`, `annotations`, `expired` | blocked commands, notifications, key metadata, expiry |
 //!

@@ -386,7 +386,7 @@ impl Slabs {
     /// slab returns to the pool.
     ///
     /// # Cost
-    /// Looks at [`EMPTIED_CHOICE_MAX`] slabs of each class at most, and at each block of the slab that is picked.
+    /// Looks at `EMPTIED_CHOICE_MAX` slabs of each class at most, and at each block of the slab that is picked.
     pub fn empty_one(&mut self) -> Option<Vec<NonNull<u8>>> {
         let (class, slab) = (0..self.partial.len()).find_map(|class| Some((class, self.sparsest(class)?)))?;
         self.unlink(slab);

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - Each run's items are at least its bound, and less than the next run's bound.
-//! - A run has 1 to [`RUN_ITEMS_MAX`] items. All but the first and the last have at least [`RUN_ITEMS_MIN`].
+//! - A run has 1 to `RUN_ITEMS_MAX` items. All but the first and the last have at least `RUN_ITEMS_MIN`.
 
 use base::prefetch::prefetch;
 use std::collections::BTreeMap;

@@ -20,7 +20,7 @@
 //! and cheap enough to write at every read.
 //!
 //! Deliberately not here: which index an entry is in, and what its value means. The index allocates and frees the block
-//! (`slab.rs`) under its partition's lock.
+//! (`values::slab`) under its partition's lock.
 
 #![expect(unsafe_code, reason = "one thin block per key instead of a struct of boxes is half the memory")]
 

@@ -3,7 +3,7 @@
 //! ```text
 //! hash ─► index: the group ─► its summary: the filter, then the block ─► one read
 //! ```
-//! Deliberately not here: which file decides (`partition/cold.rs`).
+//! Deliberately not here: which file decides (`database/cold.rs`).
 
 use super::blocks::{BLOCK_HEAD_BYTES, body_of, read_exactly};
 use super::entry::{FiledEntry, key_of};

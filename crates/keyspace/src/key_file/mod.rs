@@ -18,8 +18,9 @@
 //! | `store` | names the files, and knows which ones are needed |
 //! | `list` | what a root says about the files of a database |
 //! | `salvage` | keeps what damage has left |
-//! | `eviction` | moves keys out of memory, and back |
-//! | `../partition/{changes,pass,cold,window}.rs` | what the files lack; how it is written; lookups; scans |
+//! | `error` | why a file cannot be read |
+//!
+//! Deliberately not here: what the files lack, and which keys are cold (`database`).
 //!
 //! Invariant: a file is sorted in the order in which a table is scanned.
 

@@ -1,6 +1,6 @@
 //! The pages of a partition's collections: their memory, their eviction, and their moves in the journal.
 //!
-//! Deliberately not here: how a collection gets its pages (`paging.rs`), and when any of this is done (the node).
+//! Deliberately not here: how a collection gets its pages (`conversion.rs`), and when any of this is done (the node).
 //!
 //! Invariant: `paged_keys` has the key of every paged collection. A key that is no longer one is removed when a walk reaches it.
 

@@ -6,7 +6,7 @@
 //! | a large value that has a home | that home |
 //! | a small or a paged value, a run | a copy; that of a paged one shares its pages |
 //! | a large collection or document, a stream, a queue, a patched string | the metadata, and the elements that change (`inverse.rs`) |
-//! | the pages of a stream | a copy of the one map that changes (`stream/undo.rs`) |
+//! | the pages of a stream | a copy of the one map that changes (`values/src/stream/undo.rs`) |
 //! | flush, swap | the database, the numbers |
 //!
 //! Once the whole entry of a key is saved, its later changes are not logged. After a savepoint, it is saved again, but only until

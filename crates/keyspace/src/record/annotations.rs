@@ -8,7 +8,7 @@
 //!
 //! Clients of hustdb see how often an element was written (its version). HTTP clients see a string's media type.
 //!
-//! Annotations are ordinary values in databases that no client can SELECT (`databases.rs`), so effects, checkpoints and
+//! Annotations are ordinary values in databases that no client can SELECT (`values::databases`), so effects, checkpoints and
 //! replay need no code for them. The transaction keeps them up to date for every command (`tx/annotations.rs`): in the
 //! same batch it increments the version of a written element, and removes the annotation of anything removed or
 //! replaced. A string that is changed in place keeps its media type.

@@ -6,7 +6,7 @@
 //! Image       for each value: db:u8 key:bytes version:varint kind:u8 image:bytes
 //! ```
 //!
-//! `bytes` have their length in front, as a varint. Deliberately not here: the layout of an effect (`effect.rs`).
+//! `bytes` have their length in front, as a varint. Deliberately not here: the layout of an effect (`values::effect`).
 
 use base::codec::{put_bytes, put_varint};
 use base::{PartitionId, Reader, Truncated, Version};

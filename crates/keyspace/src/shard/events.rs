@@ -88,7 +88,7 @@ impl Interests {
         Interests(self.0 | Self::ANNOTATIONS)
     }
 
-    /// Whether keys have annotations, which transactions must keep up to date (`annotations.rs`).
+    /// Whether keys have annotations, which transactions must keep up to date (`record/annotations.rs`).
     #[inline]
     pub fn follows_annotations(self) -> bool {
         self.0 & Self::ANNOTATIONS != 0

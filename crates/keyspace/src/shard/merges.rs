@@ -24,7 +24,7 @@ impl Partition {
     }
 
     /// Whether `waste` justifies a merge of `db`. Without cold keys, that takes a third of the bytes, as
-    /// [for entries](Partition::would_be_wasteful).
+    /// [for entries](crate::database::Database::would_be_wasteful).
     pub fn is_wasteful(&self, db: u8, waste: Waste) -> bool {
         let divisor = if self.db(db).has_cold_keys() { self.dead_divisor() } else { 2 };
         waste.live_bytes / divisor < waste.dead_bytes

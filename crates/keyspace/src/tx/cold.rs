@@ -1,4 +1,4 @@
-//! Loads the cold keys that a transaction needs (`partition/cold.rs`).
+//! Loads the cold keys that a transaction needs (`database/cold.rs`).
 //!
 //! The keys that a command names are loaded before its handler runs, and it waits for them without its locks. Any other key is read
 //! under the locks when it is first looked up. If that fails, the key counts as absent and is not changed, and the transaction must

@@ -1,6 +1,6 @@
 //! Copies the bodies that a queue's image lacks, for a copy of the queue under the same name in another database.
 //!
-//! Those are its body strings (`queue/bodies.rs`) and its shared bodies (`shared_bodies.rs`). Both keep their names, because
+//! Those are its body strings (`values/src/queue/bodies.rs`) and its shared bodies (`shared_bodies.rs`). Both keep their names, because
 //! a partition never uses a job number twice.
 
 use super::shared_bodies::body_name;

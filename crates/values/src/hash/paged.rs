@@ -37,7 +37,7 @@ fn split_time(bytes: &[u8]) -> (TimeMs, &[u8]) {
     (TimeMs((u64::from_be_bytes(*time) ^ SIGN) as i64), rest)
 }
 
-/// Decodes an element of [`Paged::fields`].
+/// Decodes a field as a page has it.
 pub fn field_of<'p>((name, stored): (&'p [u8], &'p [u8])) -> Field<'p> {
     if stored[0] == 0 {
         return Field { name, value: &stored[1..], expires: None };
