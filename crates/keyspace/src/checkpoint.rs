@@ -168,7 +168,7 @@ impl Large {
             value.put_head(&mut head);
             (Snapshot::of(&value.maps()), head)
         });
-        let Some(((snapshot, head), place)) = taken.zip(partition.find(self.db, &self.key)) else { return };
+        let Some(((snapshot, head), place)) = taken.zip(partition.find_resident(self.db, &self.key)) else { return };
         let (entry, mut encoded) = (partition.index(self.db).entry(place), Vec::new());
         put_head(&mut encoded, self.db, entry.kind(), FORM_PAGED, &self.key);
         put_properties(&mut encoded, &entry.meta_to_keep());
@@ -270,7 +270,7 @@ impl BlockWriter {
         put_bytes(&mut self.body, &self.piece);
     }
 
-    /// Adds a key as it is now, if it exists.
+    /// Adds a key as it is now, if it exists. It cannot have become cold, because no other pass runs during a checkpoint.
     fn add_key(&mut self, partition: &Partition, db: u8, key: &[u8]) {
         if let Some(place) = partition.find(db, key) {
             put_entry(&mut self.body, partition.db(db), db, &partition.index(db).entry(place));

@@ -19,6 +19,7 @@ impl Home {
 }
 
 /// The segment of a home.
+#[inline]
 pub fn segment_of(home: Home) -> u32 {
     Position::unpack(home.0).segment.0
 }

@@ -80,6 +80,7 @@ impl Kind {
     }
 
     /// As [`Kind::decode`], for a number that this process has stored.
+    #[inline]
     pub fn from_bits(bits: u8) -> Kind {
         Kind::decode(bits).expect("an entry's kind was written by us")
     }

@@ -37,13 +37,13 @@ pub fn load_key_files(
         let is_prompt = bytes <= PROMPT_BYTES_MAX && totals.loaded_bytes() < room_bytes;
         let root_keys = partition.db(list.db).resident_keys();
         let is_cold = is_searchable && can_be_cold(list.db) && !is_prompt;
-        if !is_cold {
+        if is_cold {
+            totals.complete_sizes(&order, &files);
+        } else {
             room_bytes = room_bytes.saturating_sub(totals.loaded_bytes());
             partition.reserve(list.db, totals.key_count as usize, usize::MAX);
             root.entry_count += load_all(&order, &files, list.db, partition)?;
             partition.pager.headroom().take((totals.key_count * ENTRY_BYTES_TYPICAL) as usize);
-        } else {
-            totals.complete_sizes(&order, &files);
         }
         if is_searchable {
             let cold = if is_cold { totals } else { Totals::default() };

@@ -163,13 +163,13 @@ impl Partition {
         let mut losses = Vec::new();
         for (db, key) in self.paged_keys.clone() {
             let Some(place) = self.paged(db, &key).and(self.find_resident(db, &key)) else { continue };
-            // The entry is made anew, because the deadline of its fields may change.
+            // The entry is made anew, because the deadline of its fields may change. No key file has a paged key.
             let this = self.db_mut(db);
             let meta = this.index().entry(place).meta();
             let mut value = this.take(hash_bytes(&key), place).expect("a paged collection is boxed");
             let count = value.salvage()?;
             losses.extend((0 < count).then(|| (db, key.to_vec(), count)));
-            if matches!(*value, Value::Stream(_) | Value::PagedBytes(_)) || 0 < value.maps()[0].len() {
+            if matches!(*value, Value::Stream(_) | Value::PagedBytes(_)) || !value.maps()[0].is_empty() {
                 self.restore(db, &key, Payload::Boxed { value, image_bytes: 0 }, &meta);
             }
         }

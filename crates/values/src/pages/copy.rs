@@ -138,7 +138,7 @@ impl PageMap {
     pub fn forget_bases(&mut self, is_selected: impl Fn(Position) -> bool) {
         let needs_it =
             |slot: &Slot| !slot.home.is_known() && slot.base.is_known() && is_selected(Position::unpack(slot.base.0));
-        let all = std::iter::successors((0 < self.len()).then(At::default), |at| self.next(*at));
+        let all = std::iter::successors((!self.is_empty()).then(At::default), |at| self.next(*at));
         for at in all.filter(|at| needs_it(self.slot(*at))).collect::<Vec<_>>() {
             self.count_out(at);
             self.slot_mut(at).base = Home::NONE;

@@ -46,7 +46,7 @@ fn decode_delta(body: &[u8]) -> Option<(Position, u16, &[u8])> {
     Some((Position::unpack(base), reader.varint().ok()?.try_into().ok()?, reader.rest()))
 }
 
-/// Reads the page at `position`, for [`Page::decode`](super::page::Page::decode). `Ok(None)` if `read` would have to wait.
+/// Reads the page at `position`, for `Page::decode`. `Ok(None)` if `read` would have to wait.
 ///
 /// # Errors
 /// A record is damaged, or holds no page.

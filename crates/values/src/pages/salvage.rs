@@ -31,7 +31,7 @@ impl PageMap {
     /// The disk cannot be read. That is no reason to discard a page.
     pub(crate) fn remove_lost(&mut self) -> Result<Lost, ReadError> {
         let mut lost = Vec::new();
-        let all = std::iter::successors((0 < self.len()).then(At::default), |at| self.next(*at));
+        let all = std::iter::successors((!self.is_empty()).then(At::default), |at| self.next(*at));
         for at in all.filter(|at| !self.is_resident(*at)) {
             match self.read(at, ReadMode::Wait) {
                 Ok(_) => {}

@@ -80,7 +80,7 @@ impl Log {
     /// The paged entries, unless there are none.
     #[inline]
     pub fn older(&self) -> Option<&Paged> {
-        self.paged.as_deref().filter(|paged| 0 < paged.pages.len())
+        self.paged.as_deref().filter(|paged| !paged.pages.is_empty())
     }
 
     /// Moves about `bytes_max` of the sealed blocks into pages, if the log is paged. Returns whether more is left.
@@ -286,7 +286,7 @@ impl Log {
     /// # Cost
     /// A search, and a move within the entry's block.
     pub fn remove(&mut self, id: StreamId) -> bool {
-        if let Some(paged) = self.paged.as_mut().filter(|paged| 0 < paged.pages.len() && id <= paged.last) {
+        if let Some(paged) = self.paged.as_mut().filter(|paged| !paged.pages.is_empty() && id <= paged.last) {
             return paged.remove(id);
         }
         let removed = if !self.tail.is_empty() && self.tail.first() <= id {

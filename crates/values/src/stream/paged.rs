@@ -61,7 +61,7 @@ impl Paged {
 
     /// Adds the entries of a block at the end.
     pub(super) fn push(&mut self, block: &Block) {
-        if self.pages.len() == 0 {
+        if self.pages.is_empty() {
             self.first = block.first();
         }
         self.last = block.last();
@@ -147,7 +147,7 @@ impl Paged {
         };
         let mut count = wanted_count.min(if limit == 0 { usize::MAX } else { limit as usize });
         if self.pages.len() <= count {
-            return (self.pages.len(), (0 < self.pages.len()).then_some(self.last));
+            return (self.pages.len(), (!self.pages.is_empty()).then_some(self.last));
         }
         if approximate && 0 < count {
             count -= self.pages.walk(0..count + 1, true).map(entry_of).take_while(|(opens, _)| !opens).count();
