@@ -1,11 +1,12 @@
 //! One database in one partition: the owner of where each of its keys is, and of what it weighs.
 //!
 //! ```text
-//!            spill                  evict
-//! resident ───────► spilled ─────────────────► cold        a small value leaves together with its key
-//!          ◄───────         ◄─────────────────
-//!           promote                 load
+//! in memory ── spill ──► spilled ── evict ──► cold
+//!     ▲     ◄─ promote ─         ◄── load ───  ▲
+//!     └─── a small value moves with its key ───┘
 //! ```
+//! A key that is not cold is *resident*. Queues and paged values are never cold.
+//!
 //! The fields of [`Database`] are private, so the index, the deadlines, the live bytes and the key files change only together.
 //!
 //! | file | what it holds |
@@ -18,10 +19,11 @@
 //! | `saved_access` | the access clocks that a clean restart keeps |
 //! | `pieces`, `conversion` | work on one large value in steps: writing it to a checkpoint, and giving it pages |
 //!
-//! Deliberately not here: which key should leave memory (`eviction`), effects and undo (`partition`), and locks.
+//! Deliberately not here: victims, and which database gives up keys (`eviction`), effects and undo (`partition`), and locks.
 //!
 //! Invariants:
-//! - A cold key is never taken for an absent one: [`Database::find`] and every write assert that, in every build.
+//! - A cold key is loaded before [`Database::find`] or a write names it. They assert that in every build. If the load fails, its
+//!   caller must fail.
 //! - There is one deadline for each key in memory that expires, and one for each such hash with fields that expire.
 
 mod changes;

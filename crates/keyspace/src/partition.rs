@@ -253,7 +253,7 @@ impl Partition {
         &self.dbs[usize::from(db)]
     }
 
-    /// As [`Partition::db`], for a change that no command can see. The others are [effects](Partition::apply).
+    /// As [`Partition::db`]. Outside this module, use it only for changes that no command can see.
     #[inline]
     pub fn db_mut(&mut self, db: u8) -> &mut Database {
         &mut self.dbs[usize::from(db)]

@@ -8,6 +8,8 @@
 //! | `stats`, `usage` | counts of keys and bytes |
 //! | `candidates` | the state between two searches for victims |
 //! | `merges` | when key files are merged |
+//!
+//! Deliberately not here: changing a key (`tx`).
 
 pub(crate) mod candidates;
 pub mod events;

@@ -3,7 +3,7 @@
 //! While the keys take less than half of the limit, only values leave. Beyond that, a key leaves together with its value, and small
 //! values are no longer spilled. The filters of the key files may take three quarters of the limit.
 //!
-//! Deliberately not here: which keys leave ([`keyspace::key_file`]), and the merges of the files (`key_files.rs`).
+//! Deliberately not here: which keys leave ([`keyspace::eviction`]), and the merges of the files (`key_files.rs`).
 
 use crate::memory::INTERVAL_MIN;
 use crate::node::Node;

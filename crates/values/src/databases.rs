@@ -2,14 +2,14 @@
 //!
 //! ```text
 //!  0..16   keys. `Partition::physical` maps the numbers that clients SELECT to these, so SWAPDB moves no key
-//! 16       libraries of functions (`keyspace/tx/library.rs`)
-//! 17..33   annotations of the keys in 0..16 (`keyspace/record/annotations.rs`)
-//! 33..49   bodies of jobs of the queues in 0..16 (`queue/bodies.rs`, `keyspace/tx/shared_bodies.rs`), and their AMQP topology
-//!          (`keyspace/tx/amqp.rs`)
-//! 49       names of blobs (`keyspace/record/names.rs`)
+//! 16       libraries of functions (`keyspace/src/tx/library.rs`)
+//! 17..33   annotations of the keys in 0..16 (`keyspace/src/record/annotations.rs`)
+//! 33..49   bodies of jobs of the queues in 0..16 (`queue/bodies.rs`, `keyspace/src/tx/shared_bodies.rs`), and their AMQP topology
+//!          (`keyspace/src/tx/amqp.rs`)
+//! 49       names of blobs (`keyspace/src/record/names.rs`)
 //! 50       bodies of small blobs
-//! 51       the catalog (`keyspace/tx/catalog.rs`)
-//! 52       transfers, which differ between the members of a cluster (`keyspace/partition/transfer.rs`)
+//! 51       the catalog (`keyspace/src/tx/catalog.rs`)
+//! 52       transfers, which differ between the members of a cluster (`keyspace/src/partition/transfer.rs`)
 //! ```
 //!
 //! Clients cannot SELECT 16 and above, so commands that scan, count, flush or evict keys never see those databases.

@@ -5,9 +5,9 @@
 //!
 //! | who | does what |
 //! |---|---|
-//! | a read | does not keep its page (`pages/borrow.rs`) or its cold key (`keyspace/tx/cold.rs`) |
+//! | a read | does not keep its page (`pages/borrow.rs`) or its cold key (`keyspace/src/tx/cold.rs`) |
 //! | a change | evicts the pages of its map (`pages/residence.rs`) |
-//! | a transaction, a replay | evicts pages, and spills the values that it has read (`keyspace/partition/release.rs`) |
+//! | a transaction, a replay | evicts pages, and spills the values that it has read (`keyspace/src/partition/release.rs`) |
 //! | a checkpoint that is loaded | spills or pages each value |
 //!
 //! Deliberately not here: the limit. Without a node, the headroom is unlimited.

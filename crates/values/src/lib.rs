@@ -5,9 +5,9 @@
 //! | to understand | start at |
 //! |---|---|
 //! | what every type implements | `value` |
-//! | one type | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue`, `bloom_filter`, `run` |
-//! | the changes in the journal, and what they do to a value | `effect` |
-//! | how a value can be larger than memory | `pages`, `headroom`, and the file `paged.rs` of each type |
+//! | one type | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue`, `bloom_filter`, `run`; JSON is text in a `Value` |
+//! | the changes in the journal, and what they do to a value | `effect`; `databases` has the numbers that it names |
+//! | how a value can be larger than memory | `pages`, `headroom`, `value/paged.rs` |
 //! | where the journal holds a value | `home`, `live` |
 //! | the containers that the types and the index are made of | `table`, `slab`, `chunk`, `packed`, `sorted_runs` |
 

@@ -4,7 +4,7 @@
 //! image   for each name, ascending: name:bytes record:bytes       each with its length in front, as a varint
 //! ```
 //!
-//! A long list is split into runs of about 32 KiB, each of which is a separate value (`keyspace/record/names.rs`). So a list of
+//! A long list is split into runs of about 32 KiB, each of which is a separate value (`keyspace/src/record/names.rs`). So a list of
 //! any length is spilled, written and read in small parts. In memory a run is its image, plus the offset of each name.
 //!
 //! Deliberately not here: when a run is split, and the content of a record.

@@ -1,6 +1,6 @@
 //! A string as commands see it: its bytes, or the integer that it is stored as.
 //!
-//! Deliberately not here: how a string is kept (`keyspace/index/entry.rs`) and changed (`keyspace/tx/string.rs`).
+//! Deliberately not here: how a string is kept (`keyspace/src/index/entry.rs`) and changed (`keyspace/src/tx/string.rs`).
 
 mod paged;
 

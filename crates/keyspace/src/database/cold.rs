@@ -120,7 +120,7 @@ impl Database {
         Some(Lookup { files, hash })
     }
 
-    /// Checks a key that the index lacks, before it is reported or treated as absent. Usually the last load has just shown that.
+    /// Checks that the files lack a key that the index lacks. That costs as much as a load, unless the last load was for this key.
     ///
     /// # Panics
     /// If the key is cold. A file that cannot be read shows nothing; the load has reported it.

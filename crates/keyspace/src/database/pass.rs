@@ -72,7 +72,7 @@ pub struct Pass {
 }
 
 impl Pass {
-    /// Begins a pass at `mark` that lets the keys of `database` leave memory. That has the number `db` in `partition`.
+    /// Begins a pass over `database`, whose number in `partition` is `db`. By default, it prepares the keys to leave memory.
     pub(crate) fn begin(
         database: &mut Database,
         partition: PartitionId,
@@ -245,7 +245,7 @@ impl Pass {
         Ok(())
     }
 
-    /// Ends the pass. If it is complete, the database gets the file. Returns the list for a root then, without the files themselves.
+    /// Ends the pass. If it is complete, the database gets the file, and the result has the totals for a root.
     pub(crate) fn end(self, database: &mut Database, is_complete: bool) -> Option<FileList> {
         let filed = database.filed.as_mut()?;
         let progress = filed.pass.take().filter(|progress| is_complete && progress.point == POINT_END)?;

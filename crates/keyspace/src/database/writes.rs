@@ -90,7 +90,7 @@ impl Database {
         self.take(hash, place)
     }
 
-    /// Removes an entry from memory alone. The key files must lack the key, unless it is to become cold.
+    /// Removes an entry from memory alone. An entry that a key file has for the key would count again.
     pub(crate) fn take(&mut self, hash: u64, place: Place) -> Option<Box<Value>> {
         self.forget(hash, place);
         self.index.remove(place)

@@ -5,9 +5,10 @@
 //! | `search` | chooses the *victims*: the keys that a cache deletes, and the values that spill |
 //! | `rule` | which keys are candidates, how they rank, and how a table is sampled |
 //! | `quota` | deletes victims for the quota of a database |
-//! | `keys` | makes keys cold, and loads them again when there is room |
+//! | `keys` | chooses the database whose idle keys become cold, and loads them when there is room |
 //!
-//! Deliberately not here: how much must leave (`node::memory`), and how a key leaves (`database`).
+//! Deliberately not here: how much must leave (`node::memory`), which idle keys become cold (`database/cold.rs`), pages
+//! (`partition/resident_pages.rs`), and what a command frees under its locks (`partition/release.rs`).
 
 mod keys;
 mod quota;

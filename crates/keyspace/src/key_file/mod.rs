@@ -3,7 +3,7 @@
 //! ```text
 //! index            a''      d      notes  ×b      what is in memory decides
 //! key file 3       a'          e                  then the newest file that has the key
-//! key file 2          b' ×c                       × is a deletion marker
+//! key file 2          b' ×c                       × is a marker: deleted, or in the root
 //! key file 1       a  b  c  d
 //! ```
 //! Each database of a partition has its own files. A key that only the files have is *cold*. A file is written to free memory, or

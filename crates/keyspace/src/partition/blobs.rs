@@ -12,10 +12,10 @@ const FRAME_BYTES: usize = 64;
 pub struct Blobs {
     /// The keys of the database of names, sorted, because blobs are listed in order.
     name_keys: BTreeSet<Box<[u8]>>,
-    /// The bodies of small blobs that are in memory, and their size. Some may have been removed since.
+    /// The keys of the small bodies that are in memory, and the size of those. Some may have been removed since.
     body_keys: Vec<Box<[u8]>>,
     body_bytes: usize,
-    /// Those of the batch that is being applied.
+    /// The blob file changes of the batch that is being applied.
     pub(super) file_changes: BlobFileChanges,
 }
 

@@ -56,7 +56,7 @@ impl Partition {
         pass.step(&mut self.dbs[usize::from(db)], &mut host)
     }
 
-    /// Ends a pass. If it is complete, its database gets the file. Returns the list for a root then, without the files themselves.
+    /// Ends a pass. If it is complete, its database gets the file, and the result has the totals for a root.
     pub fn end_pass(&mut self, pass: Pass, is_complete: bool) -> Option<FileList> {
         let database = self.db_mut(pass.db);
         pass.end(database, is_complete)

@@ -9,7 +9,7 @@
 //!
 //! One batch splits a run that has become too long: a `PutImage` of the second half under its own key, and a `Cut`.
 //!
-//! Deliberately not here: when that happens (`keyspace/tx/names.rs`), and the content of a record.
+//! Deliberately not here: when that happens (`keyspace/src/tx/names.rs`), and the content of a record.
 
 use super::{Items, put_head_of, read_items};
 use crate::databases::NAMES_DB;

@@ -1,4 +1,4 @@
-//! Writes a queue in pieces. `keyspace/database/pieces.rs` explains why this is correct although the queue changes meanwhile.
+//! Writes a queue in pieces. `keyspace/src/database/pieces.rs` explains why this is correct although the queue changes meanwhile.
 //!
 //! ```text
 //! settings and cron jobs ─► jobs, each with its state ─► deduplication keys ─► results ─► counters
