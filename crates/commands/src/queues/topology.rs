@@ -80,7 +80,6 @@ fn copy_fields(call: &mut Call<'_>, is_wanted: fn(&Field<'_>) -> bool) -> Result
 
 /// Moves the rows of the topology from the ordinary key to the hidden hash.
 fn migrate(call: &mut Call<'_>) -> Result<(), Error> {
-    #[expect(clippy::redundant_closure_for_method_calls, reason = "the method is not generic over the lifetime")]
     let rows = copy_fields(call, is_legacy_topology_row)?;
     call.tx.hash_delete(TOPOLOGY_KEY, rows.iter().map(|[name, _]| &name[..]))?;
     call.tx.hidden_topology_set(&rows.iter().map(|[name, value]| (&name[..], &value[..])).collect::<Vec<_>>());
