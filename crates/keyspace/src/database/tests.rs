@@ -13,8 +13,8 @@ use values::pages::Pager;
 
 const STAMP: Stamp = Stamp { version: Version(1), time: TimeMs(0), home: Home::NONE, access: 0 };
 
-fn write_changes(database: &mut Database, store: &Arc<KeyStore>) {
-    let mark = Mark { version: STAMP.version, start: Position::ZERO };
+fn write_changes(database: &mut Database, store: &Arc<KeyStore>, version: Version) {
+    let mark = Mark { version, start: Position::ZERO };
     let mut pass = Pass::begin(database, PartitionId(0), 0, mark, PieceLimits::STANDARD, STAMP.time);
     let mut host = PassHost { pager: &Pager::new(PartitionId(0)), is_settling: &|_| false, root: None };
     while pass.step(database, &mut host) {
@@ -30,10 +30,10 @@ fn with_cold_keys() -> (Database, Arc<KeyStore>) {
     disk.create_dir(DIR).unwrap();
     let store = KeyStore::new(Arc::new(disk), 1, 1);
     let mut database = Database::default();
-    for key in [b"a", b"b"] {
-        database.put(key, Payload::Inline(b"value"), None, &STAMP);
+    for (key, version) in [(b"a", Version(1)), (b"b", Version(2))] {
+        database.put(key, Payload::Inline(b"value"), None, &Stamp { version, ..STAMP });
         assert!(database.evict_key(key).is_none(), "no file has it yet");
-        write_changes(&mut database, &store);
+        write_changes(&mut database, &store, version);
         assert!(database.evict_key(key).is_some());
     }
     (database, store)
@@ -66,7 +66,7 @@ fn a_marker_hides_a_deleted_key_until_a_merge_includes_the_oldest_file() {
     let (mut database, store) = with_cold_keys();
     database.load(b"a", ReadMode::Wait).unwrap();
     database.delete(hash_bytes(b"a"), b"a", database.find(b"a").unwrap());
-    write_changes(&mut database, &store);
+    write_changes(&mut database, &store, Version(3));
     for (first, entry_count) in [(1, 2), (0, 1)] {
         let files = database.key_files().unwrap()[first..].to_vec();
         let merged = write_merged(&files, first == 0, &|| false).unwrap().continue_value().unwrap().unwrap();
