@@ -64,7 +64,7 @@ impl Pauses {
         self.pausing.load(Ordering::Relaxed)
     }
 
-    /// A number that grows whenever a pause begins. Whoever has read the new number also sees the pause.
+    /// Counts the pauses that have begun. A thread that reads the new count also sees the pause.
     #[inline]
     pub fn begun_count(&self) -> u64 {
         self.begun_count.load(Ordering::Acquire)

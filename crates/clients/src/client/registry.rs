@@ -424,7 +424,7 @@ impl ClientRegistry {
         self.pauses.is_pausing()
     }
 
-    /// A number that grows whenever a pause begins.
+    /// Counts the pauses that have begun.
     #[inline]
     pub fn pause_count(&self) -> u64 {
         self.pauses.begun_count()
