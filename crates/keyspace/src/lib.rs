@@ -10,13 +10,13 @@
 //! | `checkpoint` | writes and loads the root of a checkpoint |
 //! | `replay` | turns a record into state again |
 //! | `read_ahead`, `prefetch` | start the reads of disk and memory that later commands need |
-//! | `eviction` | chooses what leaves memory |
+//! | `eviction` | chooses victims, and the database whose idle keys become cold |
 //! | `tx` | a transaction: what a command can do with keys, with a file for each data type |
-//! | `shard` | the [`Keyspace`]: all partitions behind their locks, and what they share |
+//! | `shard` | the [`Keyspace`]: all partitions behind their locks, what they share, and when key files are merged |
 //! | `partition` | applies and undoes effects, with a file for each data type |
 //! | `database` | owns the place and the size of each key |
 //! | `key_file` | writes, searches and merges the files with cold keys |
-//! | `record` | the layouts of journal records, blob names and annotations |
+//! | `record` | the layouts of journal records, blob names and annotations; reads spilled values |
 //! | `index` | the keys in memory |
 
 pub mod checkpoint;

@@ -4,8 +4,8 @@
 //!
 //! | to understand | start at |
 //! |---|---|
-//! | what every type implements | `value` |
-//! | one type | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue`, `bloom_filter`, `run`; JSON is text in a `Value` |
+//! | the enum of all types, and what each must provide | `value` |
+//! | one type | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue`, `bloom_filter`, `run` (names of blobs); JSON is text in a `Value` |
 //! | the changes in the journal, and what they do to a value | `effect`; `databases` has the numbers that it names |
 //! | how a value can be larger than memory | `pages`, `headroom`, `value/paged.rs` |
 //! | where the journal holds a value | `home`, `live` |

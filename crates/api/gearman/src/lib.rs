@@ -17,7 +17,7 @@
 //! | `hub.rs` | shared state: waiting clients, job progress, workers |
 //! | `handle.rs` | job handles |
 //!
-//! In a cluster, only the leader of database 0 serves gearman clients; other nodes forward them (`cluster/forwarding.rs`).
+//! In a cluster, only the leader of database 0 serves gearman clients; other nodes forward them (`cluster/src/forwarding`).
 //! When that leader changes, connections are closed and clients reconnect.
 //!
 //! Not supported: SUBMIT_JOB_SCHED and reducers, which are refused. The protocol has no passwords, so a server whose

@@ -7,8 +7,8 @@
 //! | `quota` | deletes victims for the quota of a database |
 //! | `keys` | chooses the database whose idle keys become cold, and loads them when there is room |
 //!
-//! Deliberately not here: how much must leave (`node::memory`), which idle keys become cold (`database/cold.rs`), pages
-//! (`partition/resident_pages.rs`), and what a command frees under its locks (`partition/release.rs`).
+//! Deliberately not here: how much must leave, and the sweep for values that samples miss (`node::memory`); which idle keys become
+//! cold (`database/cold.rs`); pages (`partition/resident_pages.rs`); what a command frees under its locks (`partition/release.rs`).
 
 mod keys;
 mod quota;

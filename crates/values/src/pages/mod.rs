@@ -24,7 +24,8 @@
 //! | `reach` | the pages that a command will probably need |
 //! | `unreadable` | fails a command at a damaged page |
 //!
-//! Each type has a file `paged.rs`, and `keyspace/src/database/conversion.rs` converts collections.
+//! Most types have a file `paged.rs`. A set uses `names` directly, and a Bloom filter has its pages in `bloom_filter.rs`.
+//! `keyspace/src/database/conversion.rs` converts collections.
 //!
 //! A page is read when it is first used, under the partition's lock. So no handler depends on the form. The common commands
 //! read ahead without the lock. Commands run inside [`catch_unreadable`], and so fail at a damaged page; a replay stops the process.
