@@ -15,7 +15,7 @@ pub use self::frames::Body;
 
 use self::frames::{FrameReader, Outgoing};
 use crate::stream::Stream;
-use foldhash::fast::FixedState;
+use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use placement::NodeId;
 use std::collections::{BTreeMap, HashMap};
@@ -108,7 +108,7 @@ impl Open {
 
 #[derive(Default)]
 struct Requests {
-    open: HashMap<u64, Open, FixedState>,
+    open: HashMap<u64, Open, RandomState>,
     last_id: u64,
     is_broken: bool,
 }

@@ -186,7 +186,7 @@ impl FieldState {
 pub(crate) struct Changes<'c> {
     after: FieldState,
     fields: Vec<&'c [u8]>,
-    names: HashSet<&'c [u8], foldhash::fast::FixedState>,
+    names: HashSet<&'c [u8], foldhash::fast::RandomState>,
 }
 
 impl<'c> Changes<'c> {

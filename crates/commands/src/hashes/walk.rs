@@ -275,7 +275,7 @@ fn different<'h>(hash: &'h Hash, live_count: usize, count: usize, now: TimeMs, r
         fields.truncate(count);
         return fields;
     }
-    let mut names = HashSet::<&[u8], foldhash::fast::FixedState>::default();
+    let mut names = HashSet::<&[u8], foldhash::fast::RandomState>::default();
     // At most a third of the live fields are drawn, so that three draws find two new ones on average.
     drawn(hash, now, random).filter(|field| names.insert(field.name)).take(count).collect()
 }

@@ -183,7 +183,7 @@ fn different<'s>(set: &'s Set, count: usize, random: &mut Random) -> Vec<Member<
         members.truncate(count);
         return members;
     }
-    let mut names = HashSet::<SmallVec<[u8; 24]>, foldhash::fast::FixedState>::default();
+    let mut names = HashSet::<SmallVec<[u8; 24]>, foldhash::fast::RandomState>::default();
     let mut members = Vec::with_capacity(count);
     while members.len() < count {
         // At most a third of the members are drawn, so three attempts find two new ones on average.

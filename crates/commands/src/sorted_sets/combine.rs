@@ -15,7 +15,7 @@ use engine::loadable::{ResultLimit, SetOperation};
 use engine::refuse;
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
-use foldhash::fast::FixedState;
+use foldhash::fast::RandomState;
 use hashbrown::hash_table::{Entry, HashTable};
 use keyspace::index::entry::Stored;
 use keyspace::{Stop, Value};
@@ -304,7 +304,7 @@ fn combined(
     let mut check =
         |result: &Gathered| limit.ensure(result.effect_bytes()).map_or_else(ControlFlow::Break, ControlFlow::Continue);
     let flow = if operation == SetOperation::Union {
-        let (mut indexes, hasher) = (HashTable::<usize>::new(), FixedState::default());
+        let (mut indexes, hasher) = (HashTable::<usize>::new(), RandomState::default());
         sources.iter().try_for_each(|source| {
             source.visit(|Scored { member, score }| {
                 let score = number(aggregate.weighted(score, source.weight));

@@ -16,7 +16,7 @@ use engine::refuse;
 use engine::route::Route;
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
-use foldhash::fast::FixedState;
+use foldhash::fast::RandomState;
 use keyspace::Event;
 use smallvec::SmallVec;
 use std::collections::HashMap;
@@ -250,7 +250,7 @@ pub(crate) fn add_scored(call: &mut Call<'_>, pairs: &[(&[u8], f64)], options: A
 /// A set with the planned changes, because a command may name a member twice.
 struct Planned<'s> {
     set: Option<&'s SortedSet>,
-    scores: HashMap<&'s [u8], f64, FixedState>,
+    scores: HashMap<&'s [u8], f64, RandomState>,
 }
 
 impl Planned<'_> {

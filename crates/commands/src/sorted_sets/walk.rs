@@ -14,7 +14,7 @@ use engine::error::Error;
 use engine::random::{LISTED_RATIO_MAX, Random, shuffle_first};
 use engine::room::ensure_elements_fit;
 use engine::spec::{Arity, Flags, Spec};
-use foldhash::fast::FixedState;
+use foldhash::fast::RandomState;
 use std::collections::HashSet;
 use values::sorted_set::{Scored, SortedSet};
 use wire::reply::Reply;
@@ -114,7 +114,7 @@ fn different<'s>(set: &'s SortedSet, count: usize, random: &mut Random) -> Vec<S
         members.truncate(count);
         return members;
     }
-    let mut ranks = HashSet::<usize, FixedState>::default();
+    let mut ranks = HashSet::<usize, RandomState>::default();
     let mut members = Vec::with_capacity(count);
     while members.len() < count {
         // At most a third of the members are drawn, so three attempts find two new ones on average.

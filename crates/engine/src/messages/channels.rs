@@ -19,7 +19,7 @@
 use crate::messages::remote::{RemoteSubscriptions, Update};
 use base::DbId;
 use base::glob::{Case, glob_matches};
-use foldhash::fast::FixedState;
+use foldhash::fast::RandomState;
 use journal::Position;
 use keyspace::shard::events::{CommitReport, Interests, KeyEvent, Listener, Message, Notice};
 use parking_lot::Mutex;
@@ -111,11 +111,11 @@ type Subscribers = BTreeMap<u64, Arc<dyn Receiver>>;
 #[derive(Default)]
 struct Subscriptions {
     /// Subscribers by kind and name.
-    names: [HashMap<Name, Subscribers, FixedState>; 3],
+    names: [HashMap<Name, Subscribers, RandomState>; 3],
     /// Subscribed names by connection and kind.
-    own: HashMap<u64, [BTreeSet<Name>; 3], FixedState>,
+    own: HashMap<u64, [BTreeSet<Name>; 3], RandomState>,
     /// By connection, the token and the names of [`Channels::end_at_commit`].
-    ending: HashMap<u64, (u64, Names), FixedState>,
+    ending: HashMap<u64, (u64, Names), RandomState>,
     /// For each node that gets updates, the names whose counts have changed since its last one.
     unsent: BTreeMap<u64, BTreeSet<(ChannelKind, Name)>>,
     on_change: Option<Box<dyn Fn() + Send + Sync>>,
@@ -270,11 +270,13 @@ impl Channels {
         self.state.lock().names[kind as usize].len()
     }
 
-    /// The names of one kind that have subscribers. With `glob`, only those that match it.
+    /// The names of one kind that have subscribers, sorted. With `glob`, only those that match it.
     pub fn names(&self, kind: ChannelKind, glob: Option<&[u8]>) -> Vec<Arc<[u8]>> {
-        let state = self.state.lock();
         let fits = |name: &&Name| glob.is_none_or(|glob| glob_matches(glob, name, Case::Sensitive));
-        state.names[kind as usize].keys().filter(fits).cloned().collect()
+        let mut names: Vec<_> = self.state.lock().names[kind as usize].keys().filter(fits).cloned().collect();
+        // The order of the table would tell clients about its seed.
+        names.sort_unstable();
+        names
     }
 
     /// The number of connections that have subscribed to a name.

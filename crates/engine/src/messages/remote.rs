@@ -14,7 +14,7 @@ use crate::messages::channels::ChannelKind;
 use base::codec::{put_bytes, put_varint};
 use base::glob::{Case, glob_matches};
 use base::{Reader, Truncated};
-use foldhash::fast::FixedState;
+use foldhash::fast::RandomState;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -61,7 +61,7 @@ struct NodeCounts {
     received_ns: u64,
     contact: Contact,
     /// The number of subscribers, by kind and name.
-    names: [HashMap<Arc<[u8]>, u32, FixedState>; 3],
+    names: [HashMap<Arc<[u8]>, u32, RandomState>; 3],
 }
 
 impl NodeCounts {

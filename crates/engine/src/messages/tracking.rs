@@ -20,7 +20,7 @@
 //! Source: behaviour of Valkey 9.1 `tracking.c`.
 
 use crate::messages::channels::Receiver;
-use foldhash::fast::FixedState;
+use foldhash::fast::RandomState;
 use journal::Position;
 use keyspace::shard::events::{Changed, CommitReport};
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
-type Map<K, V> = HashMap<K, V, FixedState>;
+type Map<K, V> = HashMap<K, V, RandomState>;
 
 /// The connection that receives the invalidations for another one.
 #[derive(Clone)]

@@ -29,7 +29,6 @@ use crate::state::CommandState;
 use crate::table::Table;
 use base::PartitionId;
 use base::number::parse_i64;
-use foldhash::fast::FixedState;
 use journal::Position;
 use keyspace::{Keyspace, Shortage};
 use script::{
@@ -116,7 +115,8 @@ thread_local! {
 
 /// The script with this text, and its SHA-1 name.
 fn locate_text(scripts: &Scripts, text: &[u8]) -> Located {
-    let slot = FixedState::with_seed(0).hash_one(text) as usize % RECENT_SCRIPTS;
+    #[expect(clippy::disallowed_types, reason = "a slot has one script, so a collision costs only one SHA-1")]
+    let slot = foldhash::fast::FixedState::with_seed(0).hash_one(text) as usize % RECENT_SCRIPTS;
     let recent = RECENT.with_borrow(|recent| recent[slot].clone());
     if let Some(script) = recent.filter(|script| *script.body == *text && scripts.is_used_again(script)) {
         return Located::Script { sha: script.sha, script: Some(script) };

@@ -21,7 +21,7 @@ pub(super) struct BatchReplay<'b> {
     stamp: Stamp,
     record_bytes: usize,
     /// The keys that it has changed, which therefore have its version.
-    touched: hashbrown::HashSet<(u8, u64), foldhash::fast::FixedState>,
+    touched: hashbrown::HashSet<(u8, u64), foldhash::fast::RandomState>,
     /// The keys whose values or pages it has brought into memory, and their bytes.
     held: Vec<(u8, &'b [u8])>,
     held_bytes: usize,

@@ -15,7 +15,7 @@ use crate::partition::waiting::Ready;
 use crate::shard::key_set::{KeySet, SlotKeys};
 use base::checksum::crc32c;
 use base::slot::slot_of;
-use foldhash::fast::FixedState;
+use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -51,7 +51,7 @@ pub struct KeyLocks {
 /// Tickets have ascending numbers.
 #[derive(Default)]
 struct Table {
-    queues: HashMap<u16, Queue, FixedState>,
+    queues: HashMap<u16, Queue, RandomState>,
     /// The locks, whether held or not.
     locks: BTreeSet<u64>,
     held_locks: BTreeSet<u64>,

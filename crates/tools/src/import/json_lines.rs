@@ -16,7 +16,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::{DefaultHasher, Hasher};
 use std::io::{BufRead, BufReader, Read};
 
 /// What is wrong with a line, as the object of "has".
@@ -186,7 +186,9 @@ fn ensure_unique<T: Ord>(mut names: impl Iterator<Item = T>) -> Result<(), Probl
 fn ensure_new_names(part: &Object, earlier: &mut BTreeSet<u64>) -> Result<(), Problem> {
     const COUNT_MAX: usize = 1 << 20;
     let mut is_new = |name: &[u8]| {
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(name);
+        let mut hasher = DefaultHasher::new();
+        hasher.write(name);
+        let hash = hasher.finish();
         if earlier.len() < COUNT_MAX { earlier.insert(hash) } else { !earlier.contains(&hash) }
     };
     let are_new = match part {
