@@ -5,6 +5,8 @@
 //! Engine::run ─► chunk or function ─► redis.call ─► ScriptHost::call ─► reply bytes ─► Lua value ─► … ─► reply bytes
 //! ```
 //!
+//! `build.rs` compiles Lua itself, with a few changes.
+//!
 //! Deliberately not here: keys, sockets, the command table. Scripts reach commands and the clock through the
 //! [`ScriptHost`] trait.
 //!
@@ -41,3 +43,4 @@ pub use shebang::{Header, ScriptFlags, library_header, script_header};
 
 /// Memory limit of one Lua state. Beyond it, allocations fail with "not enough memory".
 pub const HEAP_BYTES_MAX: usize = 1 << 30;
+const _: () = assert!(HEAP_BYTES_MAX < i32::MAX as usize, "Lua's lexer counts the `=` of a long bracket in an `int`");

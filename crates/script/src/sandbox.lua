@@ -336,23 +336,12 @@ function base.unpack(list, first, last)
     return unpack(list, first, last)
 end
 
--- The compiler of Lua 5.1 does not hold on to a chunk's name while it reads the chunk. The name must be a string that
--- is held elsewhere, with no zero byte in it, for it is looked up by what comes before one.
-native.chunk_names = { "@user_script", "@user_function", "@ldb_eval" }
-local function chunk_name(name, default)
-    if type(name) ~= "string" then
-        name = default
-    end
-    return (name:gsub("%z.*", ""))
-end
-
 -- Compiled code is not checked before it runs, so that only text is loaded.
 function base.loadstring(text, name)
     if type(text) == "string" and text:byte(1) == 27 then
         return nil, "compiled code is not loaded"
     end
-    local held = chunk_name(name, type(text) == "string" and text or "=(load)")
-    return loadstring(text, held)
+    return loadstring(text, type(name) == "string" and name or type(text) == "string" and text or "=(load)")
 end
 
 function base.load(pieces, name)
@@ -367,7 +356,7 @@ function base.load(pieces, name)
             return text
         end
     end
-    local chunk, problem = load(piece, chunk_name(name, "=(load)"))
+    local chunk, problem = load(piece, type(name) == "string" and name or "=(load)")
     if binary then
         return nil, "compiled code is not loaded"
     end

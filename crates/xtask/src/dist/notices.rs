@@ -134,7 +134,7 @@ mod tests {
         let text = text().expect("the sources of the dependencies can be read");
         let names =
             |name: &str| text.lines().any(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(' ')));
-        for library in ["tokio", "foca", "ring", "raft", "mlua-sys", "zstd-sys"] {
+        for library in ["tokio", "foca", "ring", "raft", "mlua-sys", "lua-src", "zstd-sys"] {
             assert!(names(library), "{library}");
         }
         for holder in
