@@ -63,8 +63,6 @@ pub struct Engine<'e> {
 #[derive(Default)]
 pub struct Scratch {
     pub(crate) effects: Vec<u8>,
-    /// The keys that the connection has hashed already.
-    pub hashed: HashedKeys,
     /// Removed values. The connection hands them to the thread that frees them.
     pub garbage: Vec<Garbage>,
     /// Key lookups of commands that only read. The connection hands them to the statistics.
@@ -285,11 +283,27 @@ fn wrong_arity(top: &Spec, spec: &Spec) -> Error {
 ///
 /// # Cost
 /// A lock per partition it touches, the handler, and at most one append to the journal's buffer.
+#[inline]
 pub fn run(
     engine: Engine<'_>,
     resolved: Resolved,
     session: &mut Session,
     args: Args<'_>,
+    moment: &Moment,
+    out: &mut Vec<u8>,
+    scratch: &mut Scratch,
+) -> Ran {
+    run_hashed(engine, resolved, session, args, HashedKeys::default(), moment, out, scratch)
+}
+
+/// As [`run`], for a command whose keys the connection has hashed already.
+#[expect(clippy::too_many_arguments, reason = "`hashed` borrows the input, so it cannot be a part of `scratch`")]
+pub fn run_hashed(
+    engine: Engine<'_>,
+    resolved: Resolved,
+    session: &mut Session,
+    args: Args<'_>,
+    hashed: HashedKeys<'_>,
     moment: &Moment,
     out: &mut Vec<u8>,
     scratch: &mut Scratch,
@@ -311,7 +325,7 @@ pub fn run(
     if let Err(error) = admit(engine, resolved, session, &args, moment, is_large.then_some(&scratch.memory)) {
         return refused(session, &error, out, scratch);
     }
-    let ids = match partitions(engine.keyspace, spec, &args, &scratch.hashed.cursor()) {
+    let ids = match partitions(engine.keyspace, spec, &args, &hashed.cursor()) {
         Some(_) if scratch.resumed.as_ref().is_some_and(|state| state.locks_all) => engine.keyspace.ids().collect(),
         Some(ids) => ids,
         None if spec.scope == Scope::Script => {
@@ -323,7 +337,7 @@ pub fn run(
     };
     let source = if is_large { scratch.source.clone() } else { None };
     let work = Work { mode: Mode::Client, partitions: &ids, flags: spec.flags, args, has_steps: false };
-    let failed = match &mut Runner::begin(engine, session, work, moment, out, scratch) {
+    let failed = match &mut Runner::begin_hashed(engine, session, work, hashed, moment, out, scratch) {
         Ok(runner) => return run_locked(runner, resolved, ids.is_empty(), source),
         Err(error) => *error,
     };

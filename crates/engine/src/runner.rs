@@ -21,6 +21,7 @@ use crate::spec::Flags;
 use crate::transaction::Transaction;
 use base::PartitionId;
 use keyspace::index::Purpose;
+use keyspace::index::hashed::HashedKeys;
 use keyspace::partition::waiting::Ready;
 use keyspace::tx::{Expected, LockedPartitions};
 use keyspace::{Begin, BeginError, Committed, Garbage, Lookups, Tx};
@@ -108,14 +109,26 @@ impl<'e> Runner<'e> {
         out: &'e mut Vec<u8>,
         scratch: &'e mut Scratch,
     ) -> Result<Runner<'e>, BeginError> {
+        Self::begin_hashed(engine, session, work, HashedKeys::default(), moment, out, scratch)
+    }
+
+    /// As [`Runner::begin`], with keys that are hashed already.
+    #[inline(always)]
+    pub(crate) fn begin_hashed(
+        engine: Engine<'e>,
+        session: &'e mut Session,
+        work: Work<'_, 'e>,
+        hashed: HashedKeys<'e>,
+        moment: &Moment,
+        out: &'e mut Vec<u8>,
+        scratch: &'e mut Scratch,
+    ) -> Result<Runner<'e>, BeginError> {
         let Work { mode, partitions, flags, args, has_steps } = work;
         if mode == Mode::Client && flags.is_held() && quotas::has_database_quotas() {
             quotas::eviction::make_room(engine, moment, scratch);
         }
         let Engine { keyspace, journal, table, host, observer } = engine;
-        let Scratch {
-            effects, hashed, garbage, lookups, grown_bytes, ready, apart, memory, resumed, may_yield, ..
-        } = scratch;
+        let Scratch { effects, garbage, lookups, grown_bytes, ready, apart, memory, resumed, may_yield, .. } = scratch;
         let state = resumed.take();
         let moment = &Cell::new(*moment);
         let locks = if mode.checks().is_turned_away {

@@ -172,7 +172,6 @@ impl Connection {
     async fn run_buffered(&mut self, batch: &mut Batch) -> Result<Next, End> {
         let input = self.share_input();
         let next = self.run_batches(&input, batch).await;
-        self.executor.scratch.hashed.clear();
         self.input = self.reclaim_input(input);
         if self.done == self.input.len() {
             self.input.clear();
@@ -193,18 +192,19 @@ impl Connection {
         let mut timeslice = clients::Timeslice::default();
         loop {
             let stopped_by = self.parse_batch(input, batch);
-            self.prefetch(input, batch);
             let is_diagnosis = batch.is_diagnosis() && self.executor.out.is_empty() && !self.executor.has_pipelined();
+            let commands = &batch.commands[..batch.count];
+            let (hashed, first_keys) = self.prefetch(input, commands, &mut batch.prefetch);
             self.executor.timer = self.executor.server.statistics.timer();
             let mut has_read_ahead = false;
-            for command in &batch.commands[..batch.count] {
+            for (command, first_key) in commands.iter().zip(first_keys) {
                 let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
                 self.done = command.start + command.bytes;
-                self.executor.scratch.hashed.seek(command.first_key);
-                let progress = self.executor.try_execute(&args, &command.resolved, &mut moment);
+                let hashed = hashed.skip(usize::from(*first_key));
+                let progress = self.executor.try_execute_hashed(&args, hashed, &command.resolved, &mut moment);
                 if !matches!(progress, Progress::Finished) {
                     if progress.needs_disk() && !std::mem::replace(&mut has_read_ahead, true) {
-                        self.read_ahead(input, batch);
+                        self.read_ahead(input, commands);
                     }
                     let ended =
                         pin!(self.executor.finish(progress, args, &command.resolved, &mut moment, &mut self.link))

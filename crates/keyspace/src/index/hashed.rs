@@ -3,7 +3,7 @@
 //! A key is recognized by the address and the length of its bytes. So handlers pass plain slices, and any other slice, such as a
 //! name that a script has built, is simply hashed again.
 //!
-//! Invariant: the bytes of a key do not change while it is in [`HashedKeys`]. A development build checks that at each use.
+//! Invariant: the bytes of a key do not change while it is in [`HashedKeys`], because [`KeyHasher::add`] borrows them.
 
 use base::slot::slot_of;
 use std::cell::Cell;
@@ -42,21 +42,49 @@ impl HashedKey {
     }
 }
 
-/// The keys of the commands that a connection has parsed, in their order. Clear it before their buffer changes.
+/// The memory for the hashes of one batch of commands after another.
 #[derive(Default)]
-pub struct HashedKeys {
-    keys: Vec<HashedKey>,
-    /// The index of the first key of the command that runs.
-    start: usize,
+pub struct HashBuffer(Vec<HashedKey>);
+
+impl HashBuffer {
+    /// Forgets the previous batch, and begins the next one.
+    #[inline]
+    pub fn begin(&mut self) -> KeyHasher<'_> {
+        self.0.clear();
+        KeyHasher(&mut self.0)
+    }
 }
 
-impl HashedKeys {
+/// Hashes the keys of a batch in their order. It borrows each key for as long as its hash can be used.
+///
+/// ```
+/// let (mut buffer, mut input) = (keyspace::index::hashed::HashBuffer::default(), *b"one");
+/// let mut hasher = buffer.begin();
+/// hasher.add(&input);
+/// let hashed = hasher.finish();
+/// assert_eq!(hashed.cursor().slot_of(&input), base::slot::slot_of(b"one"));
+/// input.copy_from_slice(b"two");
+/// ```
+///
+/// So another key cannot take its address:
+///
+/// ```compile_fail,E0502
+/// let (mut buffer, mut input) = (keyspace::index::hashed::HashBuffer::default(), *b"one");
+/// let mut hasher = buffer.begin();
+/// hasher.add(&input);
+/// let hashed = hasher.finish();
+/// input.copy_from_slice(b"two");
+/// hashed.cursor().slot_of(&input);
+/// ```
+pub struct KeyHasher<'k>(&'k mut Vec<HashedKey>);
+
+impl<'k> KeyHasher<'k> {
     /// Hashes the next key, and keeps the result. Returns `None` if there are too many.
     #[inline]
-    pub fn add(&mut self, key: &[u8]) -> Option<KeyHash> {
-        (self.keys.len() < KEYS_MAX).then(|| {
+    pub fn add(&mut self, key: &'k [u8]) -> Option<KeyHash> {
+        (self.0.len() < KEYS_MAX).then(|| {
             let hash = KeyHash::of(key);
-            self.keys.push(HashedKey { address: key.as_ptr().addr(), bytes: key.len(), hash });
+            self.0.push(HashedKey { address: key.as_ptr().addr(), bytes: key.len(), hash });
             hash
         })
     }
@@ -64,25 +92,32 @@ impl HashedKeys {
     /// The number of keys, which is the index of the next one.
     #[inline]
     pub fn count(&self) -> usize {
-        self.keys.len()
+        self.0.len()
     }
 
-    /// Sets the index of the first key of the command that runs next.
+    /// The keys that were added.
     #[inline]
-    pub fn seek(&mut self, index: usize) {
-        self.start = index;
+    pub fn finish(self) -> HashedKeys<'k> {
+        HashedKeys(self.0)
+    }
+}
+
+/// Keys that are hashed already, and whose bytes stay borrowed for `'k`. The default has none.
+#[derive(Clone, Copy, Default)]
+pub struct HashedKeys<'k>(&'k [HashedKey]);
+
+impl<'k> HashedKeys<'k> {
+    /// The keys from `index` on; none if there are fewer.
+    #[inline]
+    #[must_use]
+    pub fn skip(self, index: usize) -> HashedKeys<'k> {
+        HashedKeys(self.0.get(index..).unwrap_or_default())
     }
 
-    /// Forgets all keys.
+    /// A cursor at the first key.
     #[inline]
-    pub fn clear(&mut self) {
-        self.keys.clear();
-    }
-
-    /// A cursor at the first key of the command that runs.
-    #[inline]
-    pub fn cursor(&self) -> KeyCursor<'_> {
-        KeyCursor { keys: &self.keys, index: Cell::new(self.start) }
+    pub fn cursor(self) -> KeyCursor<'k> {
+        KeyCursor { keys: self.0, index: Cell::new(0) }
     }
 }
 
@@ -102,7 +137,6 @@ impl KeyCursor<'_> {
             found = self.keys.get(index + 1).filter(|next| next.is(key))?;
             self.index.set(index + 1);
         }
-        debug_assert_eq!(found.hash, KeyHash::of(key), "a hashed key does not change");
         Some(found.hash)
     }
 
@@ -129,17 +163,16 @@ mod tests {
 
     #[test]
     fn a_cursor_follows_the_order_of_the_keys_and_hashes_other_slices_again() {
-        let (input, mut hashed) = (b"one two three".to_vec(), HashedKeys::default());
+        let (input, mut buffer) = (b"one two three".to_vec(), HashBuffer::default());
         let keys = [&input[..3], &input[4..7], &input[8..]];
-        assert!(keys.iter().all(|key| hashed.add(key).is_some()));
-        hashed.seek(1);
-        let cursor = hashed.cursor();
+        let mut hasher = buffer.begin();
+        assert!(keys.iter().all(|key| hasher.add(key).is_some()));
+        let cursor = hasher.finish().skip(1).cursor();
         let asked = [keys[0], keys[1], &input[4..6], keys[1], b"two", keys[2], keys[1]];
         assert_eq!(asked.map(|key| cursor.find(key).is_some()), [false, true, false, true, false, true, false]);
         for key in asked {
             assert_eq!((cursor.hash_of(key), cursor.slot_of(key)), (hash_bytes(key), slot_of(key)));
         }
-        hashed.clear();
-        assert!(hashed.cursor().find(keys[1]).is_none());
+        assert!(buffer.begin().finish().cursor().find(keys[0]).is_none());
     }
 }

@@ -35,6 +35,7 @@ use engine::waiting::Waiter;
 use engine::{Await, Flags, Flow, Scope, Session};
 use journal::{LONG_WAIT_AFTER, Position};
 use keyspace::Lookups;
+use keyspace::index::hashed::HashedKeys;
 use net::future::BoxFuture;
 use routing::site::removes_member;
 use std::cell::Cell;
@@ -83,6 +84,18 @@ impl Executor {
         resolved: &Result<Resolved, engine::Error>,
         moment: &mut Moment,
     ) -> Progress {
+        self.try_execute_hashed(args, HashedKeys::default(), resolved, moment)
+    }
+
+    /// As [`Executor::try_execute`], for a command whose keys are hashed already.
+    #[inline]
+    pub(crate) fn try_execute_hashed(
+        &mut self,
+        args: &Args<'_>,
+        hashed: HashedKeys<'_>,
+        resolved: &Result<Resolved, engine::Error>,
+        moment: &mut Moment,
+    ) -> Progress {
         let Ok(resolved) = resolved else { return Progress::NotBegun };
         if self.is_abandoned || self.must_catch_up(resolved.spec) {
             return Progress::NotBegun;
@@ -108,7 +121,7 @@ impl Executor {
         }
         self.recheck_memory(moment);
         let (start, revealed) = (self.out.len(), self.session.revealed);
-        match self.try_run_or_yield(resolved, args, moment) {
+        match self.try_run_or_yield(resolved, args, hashed, moment) {
             Ok(Flow::Done) if !self.has_more_to_do() => Progress::Finished,
             ran => Progress::Stopped { start, revealed, ran },
         }
@@ -375,7 +388,7 @@ impl Executor {
         let (mut start, revealed) = (self.out.len(), self.session.revealed);
         let flow = match resolved {
             Ok(resolved) => match refused.or_else(|| self.busy_error(resolved)) {
-                None => match self.try_run_or_yield(resolved, args, moment) {
+                None => match self.try_run_or_yield(resolved, args, HashedKeys::default(), moment) {
                     Ok(flow) => flow,
                     Err(ran) => self.finish_after_waiting(ran, &mut start, resolved, args, moment, transport).await?,
                 },
@@ -437,18 +450,35 @@ impl Executor {
     /// Runs a command. Returns `Err` if the connection must wait before the command can finish.
     #[inline(always)]
     pub(super) fn try_run(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
+        self.try_run_hashed(resolved, args, HashedKeys::default(), moment)
+    }
+
+    #[inline(always)]
+    fn try_run_hashed(
+        &mut self,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        hashed: HashedKeys<'_>,
+        moment: &Moment,
+    ) -> Result<Flow, Ran> {
         if self.is_watched() {
             return self.try_run_watched(resolved, args, moment);
         }
-        let (start, ran) = self.run_once(*resolved, *args, moment);
+        let (start, ran) = self.run_once(*resolved, *args, hashed, moment);
         self.record_completion(ran, start, resolved, args)
     }
 
     /// As [`Executor::try_run`], and also returns `Err` before a long wait for a partition (`abandonment.rs`).
     #[inline]
-    fn try_run_or_yield(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
+    fn try_run_or_yield(
+        &mut self,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        hashed: HashedKeys<'_>,
+        moment: &Moment,
+    ) -> Result<Flow, Ran> {
         self.scratch.may_yield = true;
-        let ran = self.try_run(resolved, args, moment);
+        let ran = self.try_run_hashed(resolved, args, hashed, moment);
         self.scratch.may_yield = false;
         ran
     }
@@ -467,7 +497,7 @@ impl Executor {
             self.show(*resolved, args);
         }
         let (db, begun) = (self.session.db, self.timer);
-        let (start, ran) = self.run_once(*resolved, *args, moment);
+        let (start, ran) = self.run_once(*resolved, *args, HashedKeys::default(), moment);
         let is_queued = matches!(ran, Ran::Queued);
         let flow = self.record_completion(ran, start, resolved, args)?;
         if !is_queued {
@@ -780,12 +810,18 @@ impl Executor {
 
     /// Runs a command until it finishes or must wait. Returns where its reply begins.
     #[inline(always)]
-    fn run_once(&mut self, resolved: Resolved, args: Args<'_>, moment: &Moment) -> (usize, Ran) {
+    fn run_once(
+        &mut self,
+        resolved: Resolved,
+        args: Args<'_>,
+        hashed: HashedKeys<'_>,
+        moment: &Moment,
+    ) -> (usize, Ran) {
         self.client.begin_command(resolved.number());
         self.is_settled = false;
         let start = self.out.len();
         let ran = self.with_engine(|engine, session, out, scratch| {
-            run::run(engine, resolved, session, args, moment, out, scratch)
+            run::run_hashed(engine, resolved, session, args, hashed, moment, out, scratch)
         });
         (start, ran)
     }

@@ -7,6 +7,7 @@ use engine::elements::add_reads;
 use engine::run::{self, Resolved};
 use engine::table;
 use engine::{Flags, Group, Keys};
+use keyspace::index::hashed::{HashBuffer, HashedKeys};
 use keyspace::prefetch::{Depth, LookAhead};
 use keyspace::read_ahead::ReadAhead;
 use wire::args::{Args, Ranges};
@@ -27,7 +28,18 @@ pub(super) struct Batch {
     pub(super) end: usize,
     /// Index of the command that has only partly arrived. The parser continues with its arguments.
     pub(super) unfinished: usize,
+    pub(super) prefetch: Prefetch,
+}
+
+/// For each command of a batch, the index of its first key among the hashed ones.
+type FirstKeys = [u16; BATCH_COMMANDS_MAX];
+
+/// The memory that [`Connection::prefetch`] reuses.
+#[derive(Default)]
+pub(super) struct Prefetch {
     ahead: LookAhead,
+    hashes: HashBuffer,
+    first_keys: FirstKeys,
 }
 
 impl Batch {
@@ -60,8 +72,6 @@ pub(super) struct Command {
     pub(super) start: usize,
     pub(super) bytes: usize,
     pub(super) ranges: Ranges,
-    /// The index of its first key among the hashed ones.
-    pub(super) first_key: usize,
     pub(super) resolved: Result<Resolved, engine::Error>,
 }
 
@@ -78,7 +88,7 @@ impl Command {
 impl Default for Command {
     fn default() -> Self {
         let (ranges, resolved) = (Ranges::new(), Err(engine::Error::Syntax));
-        Command { start: 0, bytes: 0, ranges, first_key: 0, resolved }
+        Command { start: 0, bytes: 0, ranges, resolved }
     }
 }
 
@@ -138,10 +148,10 @@ impl Connection {
 
     /// Starts the disk reads for the commands of a batch that have not run yet.
     #[cold]
-    pub(super) fn read_ahead(&self, input: &[u8], batch: &Batch) {
+    pub(super) fn read_ahead(&self, input: &[u8], commands: &[Command]) {
         let node = &self.executor.server.node;
         let mut reads = ReadAhead::new(&node.keyspace);
-        for command in batch.commands[..batch.count].iter().filter(|command| self.done <= command.start) {
+        for command in commands.iter().filter(|command| self.done <= command.start) {
             if let Ok(resolved) = &command.resolved {
                 let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
                 add_reads(&mut reads, self.executor.session.db, resolved.spec, &args);
@@ -151,24 +161,29 @@ impl Connection {
     }
 
     /// Hashes the keys of a batch, and prefetches the memory that its commands will touch.
-    pub(super) fn prefetch(&mut self, input: &[u8], batch: &mut Batch) {
-        self.executor.scratch.hashed.clear();
+    pub(super) fn prefetch<'k>(
+        &self,
+        input: &'k [u8],
+        commands: &'k [Command],
+        Prefetch { ahead, hashes, first_keys }: &'k mut Prefetch,
+    ) -> (HashedKeys<'k>, &'k FirstKeys) {
         if !self.executor.session.is_authenticated || self.executor.has_called_main() {
-            return;
+            return (HashedKeys::default(), first_keys);
         }
-        let (keyspace, hashed) = (&self.executor.server.node.keyspace, &mut self.executor.scratch.hashed);
-        for command in &mut batch.commands[..batch.count] {
-            command.first_key = hashed.count();
+        let keyspace = &self.executor.server.node.keyspace;
+        let mut hasher = hashes.begin();
+        for (command, first_key) in commands.iter().zip(&mut *first_keys) {
+            *first_key = hasher.count() as u16;
             let mut note = |key, depth| {
-                if let Some(hash) = hashed.add(key) {
-                    batch.ahead.note(keyspace, hash, depth);
+                if let Some(hash) = hasher.add(key) {
+                    ahead.note(keyspace, hash, depth);
                 }
             };
             let Ok(Resolved { spec, .. }) = command.resolved else { continue };
             let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
             if let Keys::Range { first: 1, last: 1, .. } = spec.keys {
                 let depth = match spec.group {
-                    _ if batch.count < 2 => Depth::Entry,
+                    _ if commands.len() < 2 => Depth::Entry,
                     Group::Hash | Group::Set => Depth::Collection(args.nth(2)),
                     // The member follows the score, if there is one.
                     Group::SortedSet => Depth::Collection(args.nth(2.max(args.count() - 1))),
@@ -179,6 +194,7 @@ impl Connection {
                 spec.keys.each_name(&args, |key| note(key, Depth::Entry));
             }
         }
-        batch.ahead.fetch(keyspace, self.executor.session.db);
+        ahead.fetch(keyspace, self.executor.session.db);
+        (hasher.finish(), first_keys)
     }
 }
