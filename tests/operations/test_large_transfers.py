@@ -115,6 +115,34 @@ def test_a_member_in_two_parts_costs_only_its_key(tmp_path):
     assert "keys 1 (strings 1)" in done.stdout
 
 
+@pytest.mark.parametrize("memory", [FEW, pytest.param(PAGED, marks=pytest.mark.long)])
+def test_a_merge_keeps_the_former_value_if_the_new_one_is_invalid(start_server, tmp_path, memory):
+    def members(numbers):
+        return rdb_writer.counted(rdb_writer.string(text(number).encode()) for number in numbers)
+
+    server = start_server(memory)
+    assert server.call("MSET", "first part", "old", "last part", "old", "valid", "old", "small", "old") == b"OK"
+    assert server.call("PEXPIREAT", "last part", LATER) == 1
+    server.stop()
+    keys = [
+        rdb_writer.key("new", 2, members([*range(COUNT), 0])),
+        rdb_writer.key("first part", 2, members([0, *range(COUNT)])),
+        rdb_writer.key("valid", 2, members(range(COUNT))),
+        rdb_writer.key("last part", 2, members([*range(COUNT), 0])),
+        rdb_writer.key("small", 2, members([0, 0])),
+        rdb_writer.key("next", 0, rdb_writer.string(b"v")),
+    ]
+    (tmp_path / "dump.rdb").write_bytes(rdb_writer.file(10, keys))
+    done = run_import(tmp_path / "dump.rdb", server.dir, "--merge", *memory.split())
+    assert done.returncode == 10 and "not imported (4)" in done.stdout, done
+    assert "key last part: an element appears twice" in done.stdout.replace('"', ""), done
+    server.start()
+    assert server.call("MGET", "first part", "last part", "small") == [b"old"] * 3
+    assert server.call("PEXPIRETIME", "last part") == LATER
+    assert server.call("SCARD", "valid") == COUNT
+    assert sorted(server.call("KEYS", "*")) == [b"first part", b"last part", b"next", b"small", b"valid"]
+
+
 @pytest.mark.long
 def test_a_long_line_of_json_may_be_edited(start_server, tmp_path):
     entries = [[f"1-{number}", [["f", text(number)]]] for number in range(COUNT)]

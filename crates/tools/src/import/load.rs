@@ -12,6 +12,7 @@
 //! never run.
 
 mod queues;
+pub(super) mod trial;
 
 use super::extras::{LastKey, MemberExpiry};
 use super::json_lines::JsonKey;
@@ -37,6 +38,7 @@ use rdb::{Extras, Key, Object, Part, Value};
 use service::migrate::translate::translated;
 use service::{Process, Server};
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::args::{Args, Ranges};
@@ -73,6 +75,10 @@ pub(super) struct Loader<'l> {
     last_key: LastKey,
     /// The database of the collection whose earlier parts are stored.
     incomplete: Option<DbId>,
+    /// The collections of several parts that have begun.
+    divided_count: u64,
+    /// Those that [`trial`] has found invalid, by that count, and why.
+    invalid: BTreeMap<u64, String>,
     /// The database of the current keys. Commands use the session's database.
     db: u64,
     /// The database of the current commands, if it does not exist here.
@@ -114,6 +120,8 @@ impl<'l> Loader<'l> {
             frequency,
             last_key: LastKey::default(),
             incomplete: None,
+            divided_count: 0,
+            invalid: BTreeMap::new(),
             db: 0,
             db_beyond: None,
             keeps_expired,
@@ -209,7 +217,9 @@ impl<'l> Loader<'l> {
             return self.incomplete;
         }
         self.last_key.begin(key.name);
-        let Some(db) = u8::try_from(self.db).ok().filter(|db| usize::from(*db) < DB_COUNT) else {
+        self.divided_count += u64::from(!key.part.is_last);
+        let problem = self.invalid.remove(&self.divided_count);
+        let Some(db) = self.current_db() else {
             self.report.missing.add_of_database(self.db);
             return None;
         };
@@ -218,7 +228,25 @@ impl<'l> Loader<'l> {
             self.report.read.ended += 1;
             return None;
         }
-        Some(DbId(db))
+        if let Some(why) = problem {
+            self.not_imported(key.name, &why);
+            return None;
+        }
+        Some(db)
+    }
+
+    /// The database of the current keys, unless it does not exist here.
+    fn current_db(&self) -> Option<DbId> {
+        u8::try_from(self.db).ok().filter(|db| usize::from(*db) < DB_COUNT).map(DbId)
+    }
+
+    /// Deletes a key without waiting for room. The deletion may use the journal's reserve.
+    fn delete_now(&mut self, key: &[u8], db: DbId) {
+        let id = self.node.keyspace.partition_of(key);
+        let mut tx = begin(self.node, self.frequency, &[id], db, &mut self.effects);
+        tx.delete(key);
+        tx.commit(&mut self.scratch.garbage);
+        self.discard();
     }
 
     fn put(&mut self, key: &Key<'_>, db: DbId, object: Object) -> Result<(), Failure> {
@@ -266,13 +294,10 @@ impl<'l> Loader<'l> {
             Ok(()) => {}
             Err(StoreError::Refused(why)) => return self.reject(key.name, why),
             Err(StoreError::Write(failure)) => {
-                // A part of a collection would look like all of it. The deletion may use the journal's reserve.
-                let id = self.node.keyspace.partition_of(key.name);
-                let mut tx = begin(self.node, self.frequency, &[id], db, &mut self.effects);
+                // A part of a collection would look like all of it.
                 if has_written {
-                    tx.delete(key.name);
+                    self.delete_now(key.name, db);
                 }
-                tx.commit(&mut self.scratch.garbage);
                 return Err(failure);
             }
         }
@@ -307,7 +332,7 @@ impl<'l> Loader<'l> {
             // QREPEAT has failed, too, and is listed.
             Err(_) if matches!(line.item, QueueItem::CronJob(_)) => {}
             Err(Stop::WrongType) => self.not_imported(&line.name, "WRONGTYPE the key exists, and is not a queue"),
-            Err(Stop::Spilled | Stop::Unreadable) => self.not_imported(&line.name, "the existing key cannot be read"),
+            Err(_) => self.not_imported(&line.name, "the existing key cannot be read"),
         }
         Ok(())
     }
@@ -395,6 +420,19 @@ impl<'l> Loader<'l> {
             self.discard();
             return Ok(());
         }
+    }
+}
+
+/// Decodes a value of an RDB file, or a part of one. The error says why it cannot be imported.
+fn decode(value: &Value<'_>) -> Result<(Object, Extras), String> {
+    match value {
+        Value::Encoded(encoded) => encoded.object_and_extras().map_err(|error| match error {
+            rdb::DumpError::BadFormat(why) => why.to_owned(),
+            rdb::DumpError::VersionOrChecksum => error.to_string(),
+        }),
+        Value::Module(module) => Err(format!("a value of the module {module}")),
+        Value::Foreign(what) => Err(format!("{what}, an unsupported type")),
+        Value::TooLarge => Err("a value too large to hold in memory".to_owned()),
     }
 }
 
@@ -492,18 +530,12 @@ impl Visitor for Loader<'_> {
 
     fn key(&mut self, key: &Key<'_>) -> Result<(), Failure> {
         let Some(db) = self.admit(key) else { return Ok(()) };
-        match &key.value {
-            Value::Encoded(encoded) => match encoded.object_and_extras() {
-                Ok((object, extras)) => {
-                    self.put(key, db, object)?;
-                    self.put_extras(key, extras)
-                }
-                Err(rdb::DumpError::BadFormat(why)) => self.reject(key.name, why),
-                Err(error) => self.reject(key.name, &error.to_string()),
-            },
-            Value::Module(module) => self.reject(key.name, &format!("a value of the module {module}")),
-            Value::Foreign(what) => self.reject(key.name, &format!("{what}, an unsupported type")),
-            Value::TooLarge => self.reject(key.name, "a value too large to hold in memory"),
+        match decode(&key.value) {
+            Ok((object, extras)) => {
+                self.put(key, db, object)?;
+                self.put_extras(key, extras)
+            }
+            Err(why) => self.reject(key.name, &why),
         }
     }
 

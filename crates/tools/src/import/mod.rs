@@ -11,7 +11,7 @@
 //! Deliberately not here: the format of RDB files and values (`rdb`), and what commands do (`commands`).
 //!
 //! Invariants: nothing is changed before the whole source was read without errors. Everything that is not imported is
-//! listed.
+//! listed. An invalid value replaces no key (`load/trial.rs`).
 
 mod args;
 mod commands_file;
@@ -34,6 +34,7 @@ use config::exit::Exit;
 use datadir::data_dir;
 use datadir::open::{exit_of, open_node};
 use load::Loader;
+use load::trial::Trial;
 use node::{MemoryLimit, MemoryPolicy, Node, OpenError};
 use progress::Progress;
 use service::live_settings::memory_limit;
@@ -155,7 +156,12 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
     if request.target == Target::Replace {
         loader.empty();
     }
-    let loaded = walk::walk(&parts, &Progress::new("importing", &parts), &mut loader);
+    let tried = if request.target == Target::Merge && found.has_divided_keys {
+        walk::walk(&parts, &Progress::new("checking large collections", &parts), &mut Trial::new(&mut loader))
+    } else {
+        Ok(())
+    };
+    let loaded = tried.and_then(|()| walk::walk(&parts, &Progress::new("importing", &parts), &mut loader));
     let report = loader.finish();
     let key_counts = summary::KeyCounts::of(&node);
     let stopped = running.stop(true).map_err(|error| Failure::Target(format!("the checkpoint failed: {error}")));

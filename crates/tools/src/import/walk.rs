@@ -215,6 +215,8 @@ pub(super) struct SourceFacts {
     pub is_json: bool,
     /// Keys in its RDB or JSON file.
     pub key_count: u64,
+    /// Whether a collection is read in several parts.
+    pub has_divided_keys: bool,
     /// Commands in its append-only files.
     pub command_count: u64,
     /// Jobs in JSON Lines.
@@ -275,6 +277,7 @@ impl Visitor for Check {
     }
 
     fn key(&mut self, key: &Key<'_>) -> Result<(), Failure> {
+        self.found.has_divided_keys |= !key.part.is_last;
         if key.part.is_first {
             self.found.key_count += 1;
         }
@@ -283,6 +286,7 @@ impl Visitor for Check {
 
     fn json_key(&mut self, key: JsonKey) -> Result<(), Failure> {
         self.found.is_json = true;
+        self.found.has_divided_keys |= !key.part.is_last;
         if key.part.is_first {
             self.found.key_count += 1;
         }
