@@ -84,7 +84,7 @@ spec:
                     app.kubernetes.io/name: larder
       containers:
         - name: larder
-          image: registry.example.com/larder:0.4.0
+          image: registry.example.com/larder:0.5.0
           # Names the bucket for backups and the archive, and their schedule. Without it, there are no backups.
           envFrom:
             - secretRef: { name: larder-backup, optional: true }

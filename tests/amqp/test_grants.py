@@ -10,7 +10,7 @@ from tests.harness import LARDER, Http, wait_until
 from tests.harness.amqp import CHANNEL_CLOSE, Wire
 from tests.harness.broker import Broker, basic, open_channel
 from tests.harness.features import start_pending_cluster, upgrade
-from tests.harness.releases import OLD, needs_old_release
+from tests.harness.releases import RELEASE_360AD26, needs_360ad26
 
 KINDS = ("configure", "write", "read")
 # No key pattern expresses it.
@@ -248,9 +248,9 @@ def test_strict_permissions_take_away_what_only_the_rules_allow(broker, channel)
 
 
 @pytest.mark.long
-@needs_old_release
+@needs_360ad26
 def test_the_users_of_an_earlier_release_stay_as_they_are(start_server):
-    broker = start_server(kind=Broker, ports=["amqp-http"], program=OLD)
+    broker = start_server(kind=Broker, ports=["amqp-http"], program=RELEASE_360AD26)
     manage(broker, "PUT", "queues/%2F/q", {})
     manage(broker, "PUT", "users/ann", {"password": "pw", "tags": "administrator"})
     manage(broker, "PUT", "permissions/%2F/ann", {"configure": "^$", "write": ".*", "read": ".*"})

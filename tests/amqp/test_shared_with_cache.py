@@ -11,7 +11,7 @@ from tests.harness import LARDER, Refused, free_port, run_larder, wait_until
 from tests.harness.broker import Broker
 from tests.harness.features import clear_features, upgrade
 from tests.harness.gearman import GET_STATUS, STATUS_RES, SUBMIT_JOB, WORK_FAIL, Gearman
-from tests.harness.releases import OLD, RELEASE_2F690EA, needs_2f690ea, needs_old_release
+from tests.harness.releases import RELEASE_2F690EA, RELEASE_360AD26, needs_2f690ea, needs_360ad26
 from tests.operations.recovery import metric
 
 # Large bodies are stored apart from their queue.
@@ -148,9 +148,9 @@ def test_a_script_can_abort_or_repeat_a_flush_that_copies_a_queue(broker):
 
 
 @pytest.mark.long
-@needs_old_release
+@needs_360ad26
 def test_a_follower_of_the_previous_release_replays_a_flush_that_copies_a_queue(start_cluster):
-    cluster = start_cluster(program=OLD)
+    cluster = start_cluster(program=RELEASE_360AD26)
     follower, leader = cluster.leader(), cluster.follower()
     leader.program = LARDER
     leader.restart()

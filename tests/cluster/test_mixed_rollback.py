@@ -5,17 +5,17 @@ import contextlib
 import pytest
 
 from tests.harness import LARDER
-from tests.harness.releases import OLD, needs_old_release
+from tests.harness.releases import RELEASE_360AD26, needs_360ad26
 from tests.harness.shards import detach, node_of, shards_of, wait_until_settled
 
-pytestmark = [pytest.mark.long, needs_old_release]
+pytestmark = [pytest.mark.long, needs_360ad26]
 
 DETACHED = 1
 COMMANDS = [["INCR", "count"], ["LPUSH", "count", "x"]]
 
 
 def test_an_earlier_leader_applies_no_part_of_the_transaction(start_cluster):
-    cluster = start_cluster(program=OLD)
+    cluster = start_cluster(program=RELEASE_360AD26)
     detach(cluster, DETACHED)
     leaders = [cluster.leader(), node_of(cluster, shards_of(cluster.leader(), DETACHED)[0]["leader"])]
     upgraded = next(node for node in cluster.nodes if node not in leaders)

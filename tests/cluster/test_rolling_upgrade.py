@@ -1,14 +1,14 @@
-"""A cluster of the previous release, with more keys than fit in memory, is upgraded node by node."""
+"""A cluster of an earlier release, with more keys than fit in memory, is upgraded node by node."""
 
 import pytest
 
 from tests.crash import key_rounds
 from tests.harness import LARDER, wait_until
 from tests.harness.features import upgrade, wait_until_upgraded
-from tests.harness.releases import OLD, needs_old_release
+from tests.harness.releases import OLD, RELEASE_360AD26, needs_360ad26, needs_old_release
 from tests.harness.replicated_values import check_none_replaced
 
-pytestmark = [pytest.mark.long, needs_old_release]
+pytestmark = pytest.mark.long
 
 # The keys alone would take twice the limit.
 COUNT = 45_000
@@ -27,8 +27,15 @@ def check_as_leader(cluster, node):
     wait_until_cold(node)
 
 
-def test_cold_keys_are_read_and_changed_at_each_step(start_cluster):
-    cluster = start_cluster(FLAGS, program=OLD)
+@pytest.mark.parametrize(
+    "old",
+    [
+        pytest.param(OLD, id="5a57bc0", marks=needs_old_release),
+        pytest.param(RELEASE_360AD26, id="360ad26", marks=needs_360ad26),
+    ],
+)
+def test_cold_keys_are_read_and_changed_at_each_step(start_cluster, old):
+    cluster = start_cluster(FLAGS, program=old)
     first, second, last = cluster.nodes
     key_rounds.write(first, range(COUNT), is_changed=False)
     key_rounds.write(first, range(0, COUNT, 10), is_changed=True)

@@ -5,7 +5,7 @@ import pytest
 from tests.harness import LARDER, Refused, Server, wait_until
 from tests.harness.catalog import accepts, change
 from tests.harness.features import upgrade, wait_until_upgraded, with_checksum
-from tests.harness.releases import OLD, RELEASE_EEDA40F, needs_eeda40f, needs_old_release
+from tests.harness.releases import RELEASE_360AD26, RELEASE_EEDA40F, needs_360ad26, needs_eeda40f
 
 pytestmark = pytest.mark.long
 
@@ -67,7 +67,7 @@ def test_rules_of_a_later_release_are_kept_and_lock_nobody_out(start_cluster, tm
     ("old", "rule", "readable"),
     [
         pytest.param(RELEASE_EEDA40F, "+atomic", "+dumppart", marks=needs_eeda40f, id="eeda40f"),
-        pytest.param(OLD, "-amqp|leases", "+atomic", marks=needs_old_release, id="previous"),
+        pytest.param(RELEASE_360AD26, "-amqp|leases", "+atomic", marks=needs_360ad26, id="360ad26"),
     ],
 )
 def test_a_rule_is_refused_while_a_member_could_not_read_it(start_cluster, tmp_path, old, rule, readable):
@@ -125,9 +125,9 @@ def test_a_rule_is_refused_while_a_member_could_not_read_it(start_cluster, tmp_p
     change(leader, "ACL", "SETUSER", "third", rule)
 
 
-@needs_old_release
+@needs_360ad26
 def test_rabbitmqs_tags_are_refused_while_a_member_could_not_read_them(start_cluster):
-    cluster = start_cluster(size=2, program=OLD)
+    cluster = start_cluster(size=2, program=RELEASE_360AD26)
     new, old = cluster.nodes
     new.program = LARDER
     new.restart()

@@ -27,7 +27,7 @@ from tests.harness.amqp import (
 from tests.harness.disk import Disk, run
 from tests.harness.files import sizes, undisturbed
 from tests.harness.health import QUIET_DISK, findings
-from tests.harness.releases import OLD, needs_old_release
+from tests.harness.releases import RELEASE_360AD26, needs_360ad26
 from tests.harness.shards import groups, key_in, shards_of, spread
 
 FLAGS = f"{QUIET_DISK} --segment-bytes 1mb --partitions 4 --blob-free-min 0"
@@ -585,11 +585,11 @@ def test_expiry_leaves_the_space_of_full_followers_to_deletions(start_cluster):
 
 @pytest.mark.long
 @needs_disk
-@needs_old_release
+@needs_360ad26
 @pytest.mark.netns
 @pytest.mark.parametrize("is_leader_old", [False, True])
 def test_full_followers_of_another_release_serve_reads_and_deletions(start_cluster, is_leader_old):
-    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES, program=OLD)
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES, program=RELEASE_360AD26)
     leader = cluster.leader()
     for node in set(cluster.nodes) - {leader} if is_leader_old else {leader}:
         node.program = LARDER

@@ -9,7 +9,7 @@ import pytest
 
 from tests.harness import LARDER, Refused, Server, run_larder, wait_until
 from tests.harness.disk import Disk
-from tests.harness.releases import OLD, needs_old_release
+from tests.harness.releases import RELEASE_360AD26, needs_360ad26
 from tests.operations.backups import restore, take_backup
 from tests.operations.recovery import restored, wait_for_base, wait_until_archived
 
@@ -154,13 +154,13 @@ def test_a_real_power_failure(start_server, is_full):
 
 
 @pytest.mark.long
-@needs_old_release
+@needs_360ad26
 def test_the_previous_release_takes_raised_versions_for_a_newer_format_and_not_for_damage(start_server):
-    server = start_server(FLAGS, program=OLD)
+    server = start_server(FLAGS, program=RELEASE_360AD26)
     write(server)
     server.program = LARDER
     server.restart(kill=True)
     server.kill()
-    server.program = OLD
+    server.program = RELEASE_360AD26
     server.spawn()
     assert server.wait() == 9

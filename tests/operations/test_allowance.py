@@ -4,7 +4,7 @@ import pytest
 
 from tests.harness import LARDER, wait_until
 from tests.harness.health import findings, wait_for_finding
-from tests.harness.releases import OLD, RELEASE_EEDA40F, needs_eeda40f, needs_old_release
+from tests.harness.releases import RELEASE_360AD26, RELEASE_EEDA40F, needs_360ad26, needs_eeda40f
 from tests.harness.shards import spread
 
 VALUE = b"v" * 20_000
@@ -54,11 +54,11 @@ def test_values_that_were_not_counted_survive_the_upgrade_and_restarts(start_ser
         server.restart()
 
 
-@needs_old_release
+@needs_360ad26
 @pytest.mark.long
 @pytest.mark.parametrize("policy", POLICIES)
 def test_a_directory_that_the_previous_release_has_filled_opens_whole(start_server, policy):
-    server = start_server("--partitions 4 --maxmemory 4mb --maxmemory-policy", policy, program=OLD)
+    server = start_server("--partitions 4 --maxmemory 4mb --maxmemory-policy", policy, program=RELEASE_360AD26)
     members = [word for number in range(200) for word in (number, number)]
     count = 0
     # After a restart, that release counts these sets with a fraction of their memory.

@@ -13,7 +13,7 @@ import pytest
 from tests.harness import Connection, Server, StartServer, run_larder, wait_until
 from tests.harness.broker import Broker
 from tests.harness.health import add_dead_job
-from tests.harness.releases import OLD, needs_old_release
+from tests.harness.releases import RELEASE_360AD26, needs_360ad26
 
 INCOMPLETE = 10
 LATER_MS = 4_000_000_000_000
@@ -379,8 +379,8 @@ def test_an_export_without_permission_for_the_settings_has_the_jobs(server: Serv
 
 
 @pytest.mark.long
-@needs_old_release
+@needs_360ad26
 def test_an_export_of_an_earlier_release_has_the_jobs(start_server: StartServer):
-    server = start_server(program=OLD)
+    server = start_server(program=RELEASE_360AD26)
     check_export_without_settings(server, {"retry": 1})
     check_loss(server, ("ADDJOB", "q", "body", 0, "PROPERTIES", "{}"), "properties of their jobs")

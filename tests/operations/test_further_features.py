@@ -1,7 +1,7 @@
 """Data with a further feature that a release does not know: it is refused as newer, and never reported as damaged.
 
 The tests add the feature after the last known one to real files, as the next release would. They also run the
-builds of earlier releases that LARDER_OLD and LARDER_FA9FC56 name.
+builds of earlier releases that LARDER_360AD26 and LARDER_FA9FC56 name.
 """
 
 import re
@@ -13,12 +13,12 @@ import pytest
 from tests.harness import LARDER
 from tests.harness.features import FURTHER, with_checksum
 from tests.harness.releases import (
-    OLD,
+    RELEASE_360AD26,
     RELEASE_EEDA40F,
     RELEASE_FA9FC56,
+    needs_360ad26,
     needs_eeda40f,
     needs_fa9fc56,
-    needs_old_release,
 )
 from tests.harness.shards import detach
 from tests.operations.backups import LIST, SMALL, files_in, take_backup
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.parametrize(
     "program",
     [
         pytest.param(LARDER, id="this"),
-        pytest.param(OLD, id="old", marks=[needs_old_release, pytest.mark.long]),
+        pytest.param(RELEASE_360AD26, id="360ad26", marks=[needs_360ad26, pytest.mark.long]),
         pytest.param(RELEASE_EEDA40F, id="eeda40f", marks=[needs_eeda40f, pytest.mark.long]),
         pytest.param(RELEASE_FA9FC56, id="fa9fc56", marks=[needs_fa9fc56, pytest.mark.long]),
     ],

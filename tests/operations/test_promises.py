@@ -7,7 +7,14 @@ import pytest
 
 from tests.harness import LARDER, ROOT
 from tests.harness.programs import run_program
-from tests.harness.releases import OLD, RELEASE_EEDA40F, needs_eeda40f, needs_old_release
+from tests.harness.releases import (
+    OLD,
+    RELEASE_360AD26,
+    RELEASE_EEDA40F,
+    needs_360ad26,
+    needs_eeda40f,
+    needs_old_release,
+)
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -21,7 +28,7 @@ def run_promise(release: str, program: str, **variables: str) -> None:
 
 
 @pytest.mark.parametrize("program", ["check.py", "program.py"])
-@pytest.mark.parametrize("release", [FIRST, "2f690ea", "fa9fc56", "eeda40f", "360ad26"])
+@pytest.mark.parametrize("release", [FIRST, "2f690ea", "fa9fc56", "eeda40f", "360ad26", "5a57bc0"])
 def test_the_promise_checks_pass(release, program):
     run_promise(release, program)
 
@@ -30,7 +37,8 @@ def test_the_promise_checks_pass(release, program):
 @pytest.mark.parametrize(
     "old",
     [
-        pytest.param(OLD, id="360ad26", marks=needs_old_release),
+        pytest.param(OLD, id="5a57bc0", marks=needs_old_release),
+        pytest.param(RELEASE_360AD26, id="360ad26", marks=needs_360ad26),
         pytest.param(RELEASE_EEDA40F, id="eeda40f", marks=needs_eeda40f),
     ],
 )

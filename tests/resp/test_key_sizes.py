@@ -3,7 +3,7 @@
 import pytest
 
 from tests.harness import LARDER, wait_until
-from tests.harness.releases import OLD, needs_old_release
+from tests.harness.releases import RELEASE_360AD26, needs_360ad26
 
 KEY_COUNT = 8000
 
@@ -42,7 +42,7 @@ def load_cold_keys(server):
 @pytest.mark.long
 @pytest.mark.parametrize("command", [integer, small_hash])
 @pytest.mark.parametrize(
-    "program", [pytest.param(LARDER, id="same"), pytest.param(OLD, id="old", marks=needs_old_release)]
+    "program", [pytest.param(LARDER, id="same"), pytest.param(RELEASE_360AD26, id="360ad26", marks=needs_360ad26)]
 )
 def test_cold_keys_count_as_they_do_in_memory(start_server, program, command):
     server = start_server("--partitions 1", program=program)
@@ -56,18 +56,18 @@ def test_cold_keys_count_as_they_do_in_memory(start_server, program, command):
     assert int(server.info("memory")["used_memory"]) == pytest.approx(cold, rel=0.03)
 
 
-@needs_old_release
+@needs_360ad26
 @pytest.mark.long
 def test_the_previous_release_ignores_the_sizes_in_checkpoints(start_cluster):
     """A member can return to that release until its cluster is upgraded."""
-    [server] = start_cluster("--partitions 1", size=1, program=OLD).nodes
+    [server] = start_cluster("--partitions 1", size=1, program=RELEASE_360AD26).nodes
     server.program = LARDER
     server.restart()
     fill(server, small_hash)
     server.flags += ["--maxmemory", "200kb"]
     server.restart()
     written = size(server)
-    for server.program in (OLD, LARDER):
+    for server.program in (RELEASE_360AD26, LARDER):
         server.restart()
         assert server.call("OBJECT", "IDLETIME", "key:00000007") < 3600
         load_cold_keys(server)
@@ -76,11 +76,11 @@ def test_the_previous_release_ignores_the_sizes_in_checkpoints(start_cluster):
     assert size(server) == pytest.approx(written, abs=8)
 
 
-@needs_old_release
+@needs_360ad26
 @pytest.mark.long
 @pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
 def test_cold_keys_that_the_previous_release_counted_as_smaller_still_fit(start_server, policy):
-    server = start_server("--partitions 1 --maxmemory 200kb", program=OLD)
+    server = start_server("--partitions 1 --maxmemory 200kb", program=RELEASE_360AD26)
     fill(server, small_hash)
     server.restart()
     limit = size(server) + 10_000
