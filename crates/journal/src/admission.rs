@@ -9,9 +9,10 @@ use std::sync::atomic::Ordering;
 
 use env::WriteFault;
 
-use crate::journal::{Journal, extend};
+use crate::journal::Journal;
 use crate::position::SEGMENT_BYTES_MAX;
 use crate::record::{RecordKind, record_bytes};
+use crate::rotation::extend;
 use crate::tail::{Tail, capacity_for, room_after};
 
 /// The most room that admitted records leave for an election and a `FLUSHALL`. The leader leaves more, if it knows of the full disk.

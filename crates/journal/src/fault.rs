@@ -84,9 +84,39 @@ impl Journal {
     #[inline]
     pub fn is_exhausted(&self) -> bool {
         self.refusal().is_some()
-            && (self.write_stalled.load(Ordering::Acquire)
-                || self.has_declined()
-                || EXHAUSTED_OFFSET <= self.tail().offset)
+            && (self.lacks_writable_space() || self.has_declined() || EXHAUSTED_OFFSET <= self.tail().offset)
+    }
+
+    /// Whether a further record could not be written, although its space may be allocated.
+    #[inline]
+    pub(crate) fn lacks_writable_space(&self) -> bool {
+        self.write_stalled.load(Ordering::Acquire) || self.distrusts_allocation.load(Ordering::Acquire)
+    }
+
+    /// The size of the records that wait because the device has no room for them, although their space is allocated. That happens only
+    /// under copy-on-write. It is `None` if no such record waits, or while a write is in progress.
+    pub fn bytes_refused_despite_allocation(&self) -> Option<u64> {
+        if self.is_stopped() || !self.has_stalled_write() || self.refusal() != Some(WriteFault::Space) {
+            return None;
+        }
+        let mut writer = self.writer.try_lock()?;
+        let segment = std::sync::Arc::clone(&self.tail.lock().segment);
+        let end = self.tail().offset;
+        let is_allocated = segment.file.size_bytes().is_ok_and(|bytes| u64::from(end) <= bytes);
+        // The space may have been allocated after the last attempt.
+        let is_refused = is_allocated && matches!(self.write_buffered(&mut writer), Err(Error::Full(_)));
+        is_refused.then(|| end.saturating_sub(self.written().offset).into())
+    }
+
+    /// Whether the journal waits for a refused write to succeed.
+    pub fn has_stalled_write(&self) -> bool {
+        self.write_stalled.load(Ordering::Acquire)
+    }
+
+    /// While this is set, a [`Journal::refusal`] does not end, and there is no room for deletes. Set it while the disk is full and
+    /// allocated space has proved unwritable. Otherwise the next record would stall, and with it the reads of its partition.
+    pub fn distrust_allocation(&self, distrusts: bool) {
+        self.distrusts_allocation.store(distrusts, Ordering::Release);
     }
 
     /// Stops the journal if the file of its active segment was deleted. Every sync checks that, too.

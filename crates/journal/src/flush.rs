@@ -306,7 +306,9 @@ impl Journal {
 
     fn sync_and_mark(&self) -> Result<(), Error> {
         self.sync()?;
-        match if self.append_mark() { self.sync() } else { Ok(()) } {
+        // A record that was appended during the sync prevents the mark, and needs a sync of its own.
+        let is_unsynced = self.append_mark() || self.durable() < self.content_end();
+        match if is_unsynced { self.sync() } else { Ok(()) } {
             // Omitting the mark loses no data.
             Err(Error::Full(_)) => Ok(()),
             marked => marked,

@@ -17,14 +17,16 @@
 //! - On a file system that cannot preallocate (copy-on-write), a write may fail for lack of space. The bytes are then
 //!   kept and written later. Callers that wait for them get [`Error::Full`]; the outcome of their records is unknown
 //!   until there is space or the process exits.
+//!
+//! Deliberately not here: allocating segments and switching between them (`rotation.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use base::{Version, Wait};
+use base::Wait;
 use env::{Clock, Disk, WriteFault};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 
 use crate::compression::{Codec, Compression, Compressor};
 use crate::error::Error;
@@ -32,14 +34,12 @@ use crate::fault::FaultCell;
 use crate::flush::Schedule;
 use crate::position::{Position, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SegmentId};
 use crate::record::{BODY_BYTES_MAX, HEAD_BYTES, PreparedHead, Record, RecordHead, RecordKind, record_bytes};
-use crate::recover::{self, FIRST_SEGMENT_BYTES, NewSegments, Recovered, Replay};
+use crate::recover::{self, NewSegments, Recovered, Replay};
 use crate::segment::{Segment, segment_path};
 use crate::segment_table::{SegmentInfo, SegmentTable};
 use crate::stall::DiskLock;
 use crate::sync_times::SyncClock;
-use crate::tail::{
-    Place, RECORD_BUFFERED_BYTES_MAX, Reserve, Tail, Writer, capacity_for, internal_head, room_after, write_error,
-};
+use crate::tail::{Place, RECORD_BUFFERED_BYTES_MAX, Reserve, Tail, Writer, internal_head};
 use crate::tail_lock::{TailGuard, TailLock};
 use crate::waiters::Waiters;
 
@@ -116,6 +116,8 @@ pub struct Journal {
     pub(crate) suspects: Mutex<BTreeSet<Position>>,
     /// Bytes in flight could not be written for lack of space.
     pub(crate) write_stalled: AtomicBool,
+    /// See [`Journal::distrust_allocation`].
+    pub(crate) distrusts_allocation: AtomicBool,
     /// Why the last allocation or write was refused. Appends do not retry it; the flusher does.
     pub(crate) refused: FaultCell,
     /// See [`Journal::report_fault`].
@@ -133,7 +135,7 @@ pub struct Journal {
     pub(crate) logged_at: AtomicU64,
     pub(crate) shared_token: AtomicU64,
     /// The active segment when [`Journal::restart_growth`] was called.
-    grows_after: OnceLock<SegmentId>,
+    pub(crate) grows_after: OnceLock<SegmentId>,
     /// See [`Journal::take_was_read`].
     pub(crate) was_read: AtomicBool,
     /// The term that new batches carry.
@@ -190,6 +192,7 @@ impl Journal {
             stopped: AtomicBool::new(false),
             suspects: Mutex::default(),
             write_stalled: AtomicBool::new(false),
+            distrusts_allocation: AtomicBool::new(false),
             refused: FaultCell::default(),
             reported: FaultCell::default(),
             awaited_bytes: AtomicU64::new(0),
@@ -287,23 +290,36 @@ impl Journal {
         reserve: Reserve,
     ) -> Result<Appended, Error> {
         let bytes = record_bytes(body.len() as u32);
+        let push = |mut tail: TailGuard<'_>| {
+            let start = tail.push(*prepared, kind, body);
+            tail.publish_record(kind);
+            Ok(Appended { start, end: start.after(bytes) })
+        };
         loop {
             self.check_running()?;
-            let mut tail = self.tail.lock();
+            let tail = self.tail.lock();
             let place = tail.place(bytes, kind, reserve);
             if place == Place::Here {
-                let start = tail.push(*prepared, kind, body);
-                tail.publish_record(kind);
-                return Ok(Appended { start, end: start.after(bytes) });
+                return push(tail);
             }
             drop(tail);
-            match self.make_room(place, bytes, kind, reserve) {
+            // Both ways append under the lock under which they find the room. Otherwise other records could take it each time.
+            let appended = if place == Place::BufferFull {
+                env::waiting(Wait::Disk, || {
+                    let tail = self.lock_written_tail(&mut self.writer.lock())?;
+                    if tail.place(bytes, kind, reserve) == Place::Here { push(tail).map(Some) } else { Ok(None) }
+                })
+            } else {
+                self.with_room(bytes, kind, reserve, |_, tail| push(tail)).map(Some)
+            };
+            let appended = match appended {
                 Err(Error::Full(fault)) if reserve == Reserve::Applied => {
-                    if let Some(appended) = self.append_beyond(*prepared, kind, body, fault) {
-                        return Ok(appended);
-                    }
+                    self.append_beyond(*prepared, kind, body, fault)
                 }
-                made => made?,
+                appended => appended?,
+            };
+            if let Some(appended) = appended {
+                return Ok(appended);
             }
         }
     }
@@ -324,23 +340,6 @@ impl Journal {
         }
         let prepared = PreparedHead::of_parts(head, body, Codec::None, self.durable());
         self.append_direct(prepared, head.kind, body, reserve)
-    }
-
-    /// Makes room for an ordinary record of about `bytes`, if the device has it. Another record may take the room
-    /// first. For large records, call this before their effects are applied.
-    ///
-    /// # Errors
-    /// `Full`: such a record would be refused now.
-    pub fn ensure_room(&self, bytes: u32) -> Result<(), Error> {
-        let kind = RecordKind::Batch;
-        loop {
-            self.check_running()?;
-            let place = self.tail.lock().place(bytes, kind, Reserve::Keep);
-            match place {
-                Place::Here | Place::BufferFull => return Ok(()),
-                place => self.make_room(place, bytes, kind, Reserve::Keep)?,
-            }
-        }
     }
 
     /// Appends a record that the device has no room for. It stays in memory until it can be written. If its offset would
@@ -450,36 +449,6 @@ impl Journal {
         self.compressor.set(compression);
     }
 
-    /// Makes new segments begin small again, because the present ones may be copies of another journal's.
-    pub fn restart_growth(&self) {
-        self.grows_after.get_or_init(|| self.tail().segment);
-    }
-
-    /// Continues in a new segment, so that a checkpoint can remove all earlier records.
-    ///
-    /// # Errors
-    /// As [`Journal::append`].
-    pub fn begin_segment(&self) -> Result<(), Error> {
-        let prepare = self.prepare.lock();
-        if !self.tail.lock().is_fresh() {
-            self.switch_to_next(&prepare)?;
-        }
-        // Checkpoints start there.
-        self.tail.lock().publish_segment();
-        Ok(())
-    }
-
-    /// A new segment is about as large as the earlier ones together, up to [`Options::segment_bytes`].
-    pub(crate) fn next_segment_bytes(&self) -> u32 {
-        let last_old = self.grows_after.get();
-        let counted = self.segments().into_iter().filter(|segment| last_old.is_none_or(|old| *old < segment.id));
-        let bytes: u64 = counted.map(|segment| segment.bytes).sum();
-        // A checkpoint removes segments, but the reserve for deleting its keys must not shrink with them.
-        let active_bytes = if last_old.is_none() { self.tail.lock().capacity } else { 0 };
-        let bytes_min = FIRST_SEGMENT_BYTES.max(active_bytes);
-        bytes.next_power_of_two().max(bytes_min.into()).min(self.new_segments.bytes.into()) as u32
-    }
-
     /// All segments, ascending. The last one is active.
     pub fn segments(&self) -> Vec<SegmentInfo> {
         self.segment_table.list(u64::from(self.written().offset), self.compressor.saved_bytes.load(Ordering::Relaxed))
@@ -514,6 +483,9 @@ impl Journal {
 
     /// As [`Journal::has_reserve`], whatever room the followers have.
     pub fn has_own_reserve(&self, bytes: u32) -> bool {
+        if self.lacks_writable_space() {
+            return false;
+        }
         let tail = self.tail.lock();
         tail.next.is_some() || tail.place(bytes, RecordKind::Batch, Reserve::Use) != Place::NoRoom
     }
@@ -578,17 +550,19 @@ impl Journal {
         if self.is_stopped() { Err(Error::Stopped) } else { Ok(()) }
     }
 
-    /// Appends a mark, so that recovery knows what was synced. Returns false if the last record is already a mark, or
-    /// if there is no room.
+    /// Appends a mark, so that recovery knows what was synced. Returns false if the last record is already a mark, if a record is
+    /// not durable yet, or if there is no room.
     pub(crate) fn append_mark(&self) -> bool {
         let head = internal_head(RecordKind::Mark, self.clock.wall_ms());
         let mut tail = self.tail.lock();
         // Under the lock, so that the frontier is one of this tail's generation.
-        let prepared = PreparedHead::new(&head, &[], self.durable());
-        if tail.last_is_mark || tail.place(HEAD_BYTES, head.kind, Reserve::Use) != Place::Here {
+        let frontier = self.durable();
+        // No mark follows a mark, so each must cover all records before it.
+        let is_due = !tail.last_is_mark && self.content_end() <= frontier;
+        if !is_due || tail.place(HEAD_BYTES, head.kind, Reserve::Use) != Place::Here {
             return false;
         }
-        tail.push(prepared, head.kind, &[]);
+        tail.push(PreparedHead::new(&head, &[], frontier), head.kind, &[]);
         true
     }
 
@@ -620,25 +594,13 @@ impl Journal {
         reserve: Reserve,
     ) -> Result<Appended, Error> {
         let bytes = record_bytes((body[0].len() + body[1].len()) as u32);
-        loop {
-            self.check_running()?;
-            let mut writer = self.writer.lock();
-            let mut tail = self.lock_written_tail(&mut writer)?;
-            match tail.place(bytes, kind, reserve) {
-                Place::Here | Place::BufferFull => {}
-                place => {
-                    drop(tail);
-                    drop(writer);
-                    self.make_room(place, bytes, kind, reserve)?;
-                    continue;
-                }
-            }
+        let write = |writer: &mut Writer, mut tail: TailGuard<'_>| {
             let start = tail.reserve_place(kind, bytes);
             let end = start.after(bytes);
             let placed = prepared.place(tail.segment.salt, start);
             tail.publish_record(kind);
             drop(tail);
-            return match writer.write_direct(start, &placed, body) {
+            match writer.write_direct(start, &placed, body) {
                 Ok(()) => {
                     self.written_at.store(end.to_raw(), Ordering::Release);
                     Ok(Appended { start, end })
@@ -648,12 +610,21 @@ impl Journal {
                     Error::Full(_) => Ok(Appended { start, end }),
                     fatal => Err(fatal),
                 },
-            };
+            }
+        };
+        self.check_running()?;
+        {
+            let mut writer = self.writer.lock();
+            let tail = self.lock_written_tail(&mut writer)?;
+            if matches!(tail.place(bytes, kind, reserve), Place::Here | Place::BufferFull) {
+                return write(&mut writer, tail);
+            }
         }
+        self.with_room(bytes, kind, reserve, write)
     }
 
     /// Writes all records, and returns the locked tail with an empty buffer.
-    fn lock_written_tail(&self, writer: &mut Writer) -> Result<TailGuard<'_>, Error> {
+    pub(crate) fn lock_written_tail(&self, writer: &mut Writer) -> Result<TailGuard<'_>, Error> {
         self.write_buffered(writer)?;
         // Appends are blocked only while the few bytes are written that were appended since.
         let mut tail = self.tail.lock();
@@ -666,160 +637,6 @@ impl Journal {
         self.written_at.store(end.to_raw(), Ordering::Release);
         Ok(tail)
     }
-
-    /// Makes room for a record of `bytes`. The caller then tries again.
-    fn make_room(&self, place: Place, bytes: u32, kind: RecordKind, reserve: Reserve) -> Result<(), Error> {
-        match place {
-            Place::Here => Ok(()),
-            Place::BufferFull => env::waiting(Wait::Disk, || self.write_through(self.tail())),
-            Place::NeedsNext => env::waiting(Wait::Disk, || self.prepare_next(&self.prepare.lock()).map(drop)),
-            Place::NoRoom => env::waiting(Wait::Disk, || self.rotate(bytes, kind, reserve)),
-        }
-    }
-
-    /// Allocates the next segment before it is needed. The flusher calls this; if it is late, an append allocates the
-    /// segment instead.
-    pub(crate) fn prepare_ahead(&self) -> Result<(), Error> {
-        // A device can refuse writes to allocated space, too. Then the journal is full until they succeed.
-        if self.write_stalled.load(Ordering::Acquire) {
-            self.write_buffered(&mut self.writer.lock())?;
-        }
-        let prepare = self.prepare.lock();
-        self.review_declined();
-        self.ensure_next(&prepare).inspect_err(|_| self.renew_reserve())?;
-        // The lock keeps a write from failing between the check and the change.
-        if self.refusal().is_some() && !self.has_declined() {
-            let _writer = self.writer.lock();
-            if !self.write_stalled.load(Ordering::Acquire) {
-                self.refused.set(None);
-            }
-        }
-        Ok(())
-    }
-
-    /// Allocates another reserve if records have overrun the active segment, as those do that a leader has accepted before it knew
-    /// of the full disk. Otherwise no delete would be admitted again, although the disk may have room for many.
-    fn renew_reserve(&self) {
-        let mut tail = self.tail.lock();
-        let is_overrun = tail.capacity.saturating_sub(tail.at().offset) <= room_after(RecordKind::Batch);
-        if is_overrun && tail.capacity < SEGMENT_BYTES_MAX && !self.is_stopped() {
-            // A failed allocation may keep what it got, so ask only for a part of the free space.
-            let spare_bytes = self.disk.free_bytes().unwrap_or(0) / 2;
-            let capacity = tail.capacity + spare_bytes.min(tail.reserve_bytes.into()) as u32;
-            // After a failure, the flusher tries again.
-            drop(extend(&*self.disk, &mut tail, capacity));
-        }
-    }
-
-    /// As [`Journal::ensure_next`], but does not retry the allocation while the device is known to be full.
-    pub(crate) fn prepare_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<Arc<Segment>, Error> {
-        match self.refusal() {
-            Some(fault) => self.tail.lock().next.clone().ok_or(Error::Full(fault)),
-            None => self.ensure_next(prepare),
-        }
-    }
-
-    /// Returns the next segment, and creates it if necessary.
-    fn ensure_next(&self, _prepare: &MutexGuard<'_, ()>) -> Result<Arc<Segment>, Error> {
-        self.check_running()?;
-        let id = {
-            let tail = self.tail.lock();
-            if let Some(next) = &tail.next {
-                return Ok(Arc::clone(next));
-            }
-            tail.segment.id.next()
-        };
-        let (salt, bytes) = (self.new_segments.salt, self.next_segment_bytes());
-        match Segment::create(&*self.disk, id, salt, u64::from(bytes)) {
-            Ok(next) => {
-                let next = Arc::new(next);
-                let mut tail = self.tail.lock();
-                (tail.next, tail.next_bytes) = (Some(Arc::clone(&next)), bytes);
-                Ok(next)
-            }
-            Err(Error::Full(fault)) => {
-                self.refused.set(Some(fault));
-                Err(Error::Full(fault))
-            }
-            Err(fatal) => Err(self.stop(fatal)),
-        }
-    }
-
-    /// Removes the prepared segment, which is empty.
-    pub(crate) fn discard_next(&self) -> Result<(), Error> {
-        let _prepare = self.prepare.lock();
-        let next = self.tail.lock().next.take();
-        next.map_or(Ok(()), |next| SegmentTable::delete(&*self.disk, next.id))
-    }
-
-    /// Makes room for a record of `bytes` that does not fit the active segment: in the next segment, or in a new one as
-    /// large as the record needs.
-    fn rotate(&self, bytes: u32, kind: RecordKind, reserve: Reserve) -> Result<(), Error> {
-        let prepare = self.prepare.lock();
-        let unused_bytes = {
-            let mut tail = self.tail.lock();
-            if tail.place(bytes, kind, reserve) != Place::NoRoom {
-                return Ok(());
-            }
-            if tail.is_fresh() {
-                return extend(&*self.disk, &mut tail, capacity_for(bytes));
-            }
-            tail.capacity.saturating_sub(tail.at().offset)
-        };
-        self.prepare_next(&prepare)?;
-        // The flusher will free the unused end of the sealed segment.
-        let available_bytes = self.disk_free_bytes().saturating_add(unused_bytes.into());
-        self.switch_to_next(&prepare)?;
-        // The flusher syncs before it allocates, and writes could use up the reserve by then. So find a refusal now.
-        if available_bytes < u64::from(self.next_segment_bytes()) {
-            drop(self.prepare_next(&prepare));
-        }
-        Ok(())
-    }
-
-    pub(crate) fn switch_to_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<(), Error> {
-        let next = self.prepare_next(prepare)?;
-        let mut writer = self.writer.lock();
-        let tail = self.lock_written_tail(&mut writer)?;
-        self.seal(&mut writer, tail, next)
-    }
-
-    /// Seals the active segment and activates `next`. All appended records must have been written.
-    fn seal(&self, writer: &mut Writer, mut tail: TailGuard<'_>, next: Arc<Segment>) -> Result<(), Error> {
-        let at = tail.at();
-        let saved_bytes = self.compressor.saved_bytes.load(Ordering::Relaxed);
-        let head =
-            RecordHead { version: Version(saved_bytes), ..internal_head(RecordKind::Seal, self.clock.wall_ms()) };
-        let placed = PreparedHead::new(&head, &[], self.durable()).place(tail.segment.salt, at);
-        // A segment lacks room for its seal only if recovery truncated it while the device was full.
-        if tail.capacity < at.offset + HEAD_BYTES {
-            extend(&*self.disk, &mut tail, at.offset + HEAD_BYTES)?;
-        }
-        if let Err(source) = tail.segment.file.write_at(u64::from(at.offset), &placed) {
-            let error = write_error(&tail.segment, source);
-            drop(tail);
-            return Err(if error.is_fatal() { self.stop(error) } else { error });
-        }
-        tail.next = None;
-        self.compressor.saved_bytes.fetch_sub(saved_bytes, Ordering::Relaxed);
-        let (id, bytes) = (tail.segment.id, u64::from(at.offset + HEAD_BYTES));
-        self.segment_table.seal(SegmentInfo { id, bytes, saved_bytes, sealed: true });
-        self.segment_table.activate(&next);
-        tail.rotate(next);
-        writer.take(&mut tail);
-        tail.publish();
-        self.written_at.store(tail.at().to_raw(), Ordering::Release);
-        self.request_sync();
-        Ok(())
-    }
-}
-
-/// Allocates space up to `capacity` for the active segment.
-pub(crate) fn extend(disk: &dyn Disk, tail: &mut Tail, capacity: u32) -> Result<(), Error> {
-    let allocated = tail.segment.file.allocate(u64::from(capacity));
-    allocated.map_err(|error| Error::Full(WriteFault::of_allocation(disk, &error)))?;
-    tail.capacity = tail.capacity.max(capacity);
-    Ok(())
 }
 
 pub(crate) fn allocated(segment: &Segment) -> Result<u32, Error> {

@@ -12,6 +12,7 @@
 //! | `tail` | the bytes that are not in the page cache yet |
 //! | `tail_lock`, `insertion`, `sync` | how threads append to them concurrently |
 //! | `journal` | appending, and writing into the page cache |
+//! | `rotation` | allocating segments, and switching to the next one |
 //! | `flush` | group commit, sync modes, the flusher thread |
 //! | `shared` | one sync for several journals |
 //! | `reopen` | continuing with other files, such as those of a snapshot |
@@ -54,6 +55,7 @@ mod reopen;
 pub mod repair;
 pub mod rewind;
 mod room;
+mod rotation;
 mod segment;
 mod segment_table;
 pub mod shared;

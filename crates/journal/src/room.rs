@@ -53,11 +53,11 @@ impl Journal {
     pub fn room(&self) -> Option<Room> {
         self.write_fault()?;
         let (is_refusing, is_exhausted) = (self.refusal().is_some(), self.is_exhausted());
-        let has_declined = self.has_declined() && !self.write_stalled.load(Ordering::Acquire);
+        let has_declined = self.has_declined() && !self.lacks_writable_space();
         let tail = self.tail.lock();
         // A record does not span segments, so the rest of the active one may be of no use.
         let (free_bytes, reserve_bytes) = if tail.next.is_some() {
-            (tail.next_bytes.saturating_sub(capacity_for(0)), tail.next_bytes / RESERVE_DIVISOR)
+            (tail.next_bytes.min(SEGMENT_BYTES_MAX).saturating_sub(capacity_for(0)), tail.next_reserve_bytes)
         } else {
             let end = tail.capacity.min(SEGMENT_BYTES_MAX).saturating_sub(room_after(RecordKind::Batch));
             (end.saturating_sub(tail.at().offset), tail.reserve_bytes)

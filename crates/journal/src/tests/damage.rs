@@ -56,6 +56,18 @@ fn every_flipped_bit_is_refused_or_changes_nothing() {
 }
 
 #[test]
+fn a_record_that_arrives_just_before_a_mark_is_covered_by_a_mark() {
+    let rig = Rig::new();
+    rig.append(b"first");
+    rig.journal.sync().unwrap();
+    // The flusher has found the journal idle by now.
+    rig.append(b"late");
+    rig.journal.append_mark();
+    rig.idle();
+    assert_eq!(flip_every_bit(&rig.disk, &[b"first".to_vec(), b"late".to_vec()]).1, 0);
+}
+
+#[test]
 fn every_flipped_bit_of_a_closed_journal_of_two_segments_is_refused_or_changes_nothing() {
     let rig = Rig::new();
     let bodies = vec![b"small".to_vec(), vec![3; 65_300], b"next segment".to_vec()];

@@ -234,8 +234,70 @@ fn a_giant_record_without_space_is_refused_and_costs_no_more_than_once() {
         let refused = rig.journal.append(&head(RecordKind::Batch, 1), &giant, Reserve::Keep);
         assert!(matches!(refused, Err(Error::Full(_))), "{refused:?}");
     }
-    assert_eq!(rig.journal.segments().len(), 2);
+    assert_eq!(rig.journal.segments().len(), 1);
     append(&rig, Reserve::Keep).unwrap();
+}
+
+#[test]
+fn small_records_take_none_of_the_room_that_was_prepared_for_a_large_one() {
+    for body_bytes in [SEGMENT_BYTES_MIN as usize - 300, 100_000, 1 << 20] {
+        let (rig, large) = (Rig::new(), vec![1; body_bytes]);
+        append(&rig, Reserve::Keep).unwrap();
+        rig.journal.ensure_room(record_bytes(body_bytes as u32)).unwrap();
+        rig.disk.set_capacity_bytes(rig.disk.used_bytes());
+        append(&rig, Reserve::Applied).unwrap();
+        let appended = rig.journal.append(&head(RecordKind::Batch, 1), &large, Reserve::Applied).unwrap();
+        rig.journal.write_through(appended.end).unwrap();
+        assert_eq!(rig.journal.segments().len(), 2);
+        append(&rig, Reserve::Use).expect("the segment of the large record has a reserve");
+        rig.journal.close().unwrap();
+        assert_eq!(Rig::open(&rig.disk).bodies(), [BODY, BODY, &large, BODY]);
+    }
+}
+
+#[test]
+fn a_large_record_that_is_refused_costs_small_ones_neither_a_segment_nor_space() {
+    let rig = Rig::new();
+    append(&rig, Reserve::Keep).unwrap();
+    rig.journal.prepare_ahead().unwrap();
+    let used_bytes = rig.disk.used_bytes();
+    for free_bytes in [0, 100_000] {
+        rig.disk.set_capacity_bytes(used_bytes + free_bytes);
+        for _ in 0..5 {
+            assert!(matches!(rig.journal.ensure_room(1 << 20), Err(Error::Full(_))));
+            append(&rig, Reserve::Keep).unwrap();
+        }
+        assert_eq!((rig.journal.segments().len(), rig.disk.used_bytes()), (1, used_bytes));
+        assert!(!rig.journal.is_full());
+    }
+}
+
+#[test]
+fn a_journal_whose_allocated_space_is_refused_has_no_room_for_deletes() {
+    let rig = Rig::new();
+    rig.journal.prepare_ahead().unwrap();
+    rig.disk.inject(Fault::WriteSpace);
+    let appended = append(&rig, Reserve::Use).unwrap();
+    assert!(matches!(rig.journal.write_through(appended.end), Err(Error::Full(_))));
+    assert!(!rig.journal.has_reserve(100));
+    assert_eq!(rig.journal.bytes_refused_despite_allocation(), Some(appended.stored_bytes().into()));
+    rig.journal.distrust_allocation(true);
+    rig.disk.heal(Fault::WriteSpace);
+    rig.journal.prepare_ahead().unwrap();
+    assert!(appended.end <= rig.journal.written());
+    assert!(rig.journal.is_exhausted() && !rig.journal.has_reserve(100));
+    rig.journal.distrust_allocation(false);
+    rig.journal.prepare_ahead().unwrap();
+    assert!(!rig.journal.is_full() && rig.journal.has_reserve(100));
+}
+
+#[test]
+fn records_beyond_the_allocated_space_do_not_discredit_it() {
+    let rig = small();
+    append_until_full(&rig, Reserve::Use);
+    let appended = append(&rig, Reserve::Applied).unwrap();
+    assert!(matches!(rig.journal.write_through(appended.end), Err(Error::Full(_))));
+    assert_eq!(rig.journal.bytes_refused_despite_allocation(), None);
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Many appenders and one flusher, on real files and through power failures.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
+use std::time::Duration;
 
 use env::{RealClock, RealDisk};
 use sim::{Cut, Loss};
@@ -193,4 +195,33 @@ fn a_waiter_that_went_away_does_not_leave_the_others_waiting() {
         assert!(ends[1] <= journal.durable());
         journal.close().unwrap();
     });
+}
+
+#[test]
+fn a_large_record_switches_once_beside_a_steady_writer() {
+    for reserve in [Reserve::Keep, Reserve::Applied] {
+        let dir = tempfile::tempdir().unwrap();
+        let (journal, _) = open(dir.path(), SyncMode::Os);
+        let large = vec![7; 4 * RECORD_BUFFERED_BYTES_MAX as usize];
+        let is_done = AtomicBool::new(false);
+        let small_bytes = thread::scope(|scope| {
+            let steady = scope.spawn(|| {
+                let mut bytes = 0;
+                while !is_done.load(Ordering::Relaxed) {
+                    bytes += journal.append(&head(RecordKind::Batch, 1), b"", Reserve::Applied).unwrap().stored_bytes();
+                    thread::sleep(Duration::from_micros(20));
+                }
+                bytes
+            });
+            for _ in 0..10 {
+                journal.ensure_room(large.len() as u32 + 100).unwrap();
+                journal.append(&head(RecordKind::Batch, 2), &large, reserve).unwrap();
+            }
+            is_done.store(true, Ordering::Relaxed);
+            steady.join().unwrap()
+        });
+        // Each large record begins one segment. The small ones begin one after each large one, and whenever they fill one.
+        let count_max = 1 + 2 * 10 + small_bytes / (SEGMENT_BYTES_MIN / 2);
+        assert!(journal.segments().len() <= count_max as usize, "{} segments", journal.segments().len());
+    }
 }
