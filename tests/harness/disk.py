@@ -1,6 +1,6 @@
 """A file system for one node that can lose power, fill up, hang or be slow.
 
-It is ext4 in a file, mounted through a loop device in the private mount namespace of the test, which requires root.
+It is ext4 or btrfs in a file, mounted through a loop device in the private mount namespace of the test, which requires root.
 
 A power failure discards what was not synced. ext4 offers `EXT4_IOC_SHUTDOWN` for its own tests: no further write
 reaches the device, and the next mount recovers as after a real power failure. Synced data survives, and sectors are
@@ -17,8 +17,11 @@ import struct
 import subprocess
 import threading
 import time
+from collections.abc import Sequence
 
 DISK_BYTES, INODE_COUNT = 192 << 20, 8192
+EXT4 = ("mkfs.ext4", "-q", "-m", 0, "-N", INODE_COUNT)
+BTRFS = ("mkfs.btrfs", "-q")
 FILLER, INODES = ".filler", ".inodes"
 EXT4_SHUTDOWN, WITHOUT_LOG = 0x8004587D, struct.pack("I", 2)
 FREEZE, THAW = 0xC0045877, 0xC0045878
@@ -34,15 +37,15 @@ def run(*args: object) -> str:
 class Disk:
     """A mounted file system."""
 
-    def __init__(self, mount_point: pathlib.Path, image: pathlib.Path, size: int) -> None:
-        """Creates the file system in the file `image` and mounts it."""
+    def __init__(self, mount_point: pathlib.Path, image: pathlib.Path, size: int, mkfs: Sequence[object] = EXT4) -> None:
+        """Creates the file system in the file `image` and mounts it. Only ext4 can lose power."""
         self.mount_point, self.image, self.is_frozen = mount_point, image, False
         self.slowness: threading.Thread | None = None
         self.locked: list[str] = []
         self.is_repaired = threading.Event()
         with open(image, "wb") as file:
             file.truncate(size)
-        run("mkfs.ext4", "-q", "-m", 0, "-N", INODE_COUNT, image)
+        run(*mkfs, image)
         self._mount()
 
     def _mount(self) -> None:

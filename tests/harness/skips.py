@@ -67,6 +67,7 @@ NOT_RUN = (
         ("operations/test_book.py::*",),
         applies=not shutil.which("micromamba"),
     ),
+    NotRun("a kernel with btrfs", "kernel lacks btrfs", ("crash/test_copy_on_write.py::*",)),
     NotRun(
         "root on a machine with loop devices and FUSE",
         r"\broot\b|loop devices|FUSE|namespace|open files|separate file system",

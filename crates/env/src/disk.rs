@@ -45,9 +45,17 @@ pub trait File: Send + Sync {
     /// Makes the file at least `bytes` long and reserves its space, so that no later write below `bytes` can run out of
     /// space. New bytes read as zero.
     ///
+    /// Under copy-on-write, that holds only if the file system can turn it off for the file, which must be empty for that, and until a
+    /// snapshot shares the file's space.
+    ///
     /// # Errors
     /// `StorageFull` leaves what was there untouched; the file may have grown.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
+
+    /// Makes an empty file take `bytes` of the disk, even where [`File::allocate`] reserves nothing. Its content is undefined.
+    fn occupy(&self, bytes: u64) -> io::Result<()> {
+        self.allocate(bytes)
+    }
 
     /// Cuts the file to `bytes` and frees the rest. If the file grows again, new bytes read as zero.
     fn truncate(&self, bytes: u64) -> io::Result<()>;

@@ -5,11 +5,11 @@
 
 use std::fs;
 use std::io::{self, IoSliceMut, Read, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Access, Advice, AtFlags, FallocateFlags, FlockOperation, Mode, OFlags, StatxFlags};
+use rustix::fs::{Access, Advice, AtFlags, FallocateFlags, FlockOperation, IFlags, Mode, OFlags, StatxFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::disk::{DirLock, Disk, File, LockError, ReadMode};
@@ -17,6 +17,10 @@ use crate::pace::Pace;
 
 /// Bytes written at once on a file system that cannot allocate, where zeros are written instead.
 const ZEROS_BYTES: usize = 16 << 10;
+/// The unit of `st_blocks`.
+const STAT_BLOCK_BYTES: u64 = 512;
+/// `FS_NOCOMP_FL`, the attribute of `chattr +m`.
+const NO_COMPRESSION: IFlags = IFlags::from_bits_retain(0x400);
 /// A disk that has no room for a file of this size is full.
 const PROBE_BYTES: u64 = 64 << 10;
 /// On a file system without `O_TMPFILE`, an unnamed file has this name for a moment.
@@ -235,6 +239,28 @@ impl RealFile {
         Ok(filled)
     }
 
+    /// As `chattr +C`. Without it, btrfs needs free space for a write into allocated space.
+    fn disable_copy_on_write(&self) -> io::Result<()> {
+        let inherited = rustix::fs::ioctl_getflags(&self.file)?;
+        let flags = inherited.difference(IFlags::COMPRESSED | NO_COMPRESSION);
+        // btrfs refuses the attribute while the file has either of these.
+        if flags != inherited {
+            rustix::fs::ioctl_setflags(&self.file, flags)?;
+        }
+        Ok(rustix::fs::ioctl_setflags(&self.file, flags | IFlags::NOCOW)?)
+    }
+
+    /// Overwrites a file that takes less space than its length with random bytes, which no file system can compress or share.
+    fn fill_if_sparse(&self) -> io::Result<()> {
+        let metadata = self.file.metadata()?;
+        if metadata.len() <= metadata.blocks() * STAT_BLOCK_BYTES {
+            return Ok(());
+        }
+        let mut noise = vec![0; metadata.len() as usize];
+        fs::File::open("/dev/urandom")?.read_exact(&mut noise)?;
+        self.file.write_all_at(&noise, 0)
+    }
+
     fn allocate_by_writing(&self, bytes: u64) -> io::Result<()> {
         let zeros = [0; ZEROS_BYTES];
         let mut offset = self.size_bytes()?;
@@ -263,6 +289,10 @@ impl File for RealFile {
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
+        if self.size_bytes()? == 0 {
+            // Most file systems lack this attribute, and do not need it.
+            _ = self.disable_copy_on_write();
+        }
         loop {
             match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, bytes) {
                 Ok(()) => return Ok(()),
@@ -271,6 +301,11 @@ impl File for RealFile {
                 Err(errno) => return Err(errno.into()),
             }
         }
+    }
+
+    fn occupy(&self, bytes: u64) -> io::Result<()> {
+        self.allocate(bytes)?;
+        self.fill_if_sparse()
     }
 
     fn truncate(&self, bytes: u64) -> io::Result<()> {
@@ -353,6 +388,18 @@ mod tests {
         let mut buf = [1; 8];
         assert_eq!(file.read_at(0, &mut buf, ReadMode::Wait).unwrap(), 8);
         assert_eq!(&buf, b"kept\0\0\0\0");
+    }
+
+    #[test]
+    fn a_file_whose_allocation_has_reserved_nothing_is_filled() {
+        let (_dir, disk) = disk();
+        let file = RealFile { file: create_unnamed_in(disk.root()).unwrap(), pace: None };
+        let stored_bytes = || file.file.metadata().unwrap().blocks() * STAT_BLOCK_BYTES;
+        file.truncate(1 << 20).unwrap();
+        assert!(stored_bytes() < 1 << 20);
+        file.fill_if_sparse().unwrap();
+        file.sync_data().unwrap();
+        assert!(1 << 20 <= stored_bytes());
     }
 
     #[test]

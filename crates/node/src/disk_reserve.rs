@@ -38,6 +38,17 @@ struct State {
     borrower_count: usize,
 }
 
+/// Keeps the reserve free. Dropping the last one fills the reserve again.
+pub(crate) struct Released(Arc<DiskReserve>);
+
+impl Drop for Released {
+    fn drop(&mut self) {
+        self.0.state.lock().borrower_count -= 1;
+        // The disk watch reports a failure, and tries again.
+        drop(self.0.fill());
+    }
+}
+
 impl Node {
     /// Limits the space that the disk reserve holds back. Call it before [`Node::start`].
     pub fn limit_disk_reserve(&self, bytes_max: u64) {
@@ -61,30 +72,33 @@ impl DiskReserve {
         let mut state = self.state.lock();
         while state.borrower_count == 0 && (state.files.len() as u64) < self.file_count {
             let Some(file) = self.disk.create_unnamed()? else { break };
-            file.allocate(
-                (self.bytes.load(Ordering::Relaxed) / self.file_count).clamp(FILE_BYTES_MIN, FILE_BYTES_MAX),
-            )?;
+            file.occupy((self.bytes.load(Ordering::Relaxed) / self.file_count).clamp(FILE_BYTES_MIN, FILE_BYTES_MAX))?;
             state.files.push(file);
         }
         Ok(state.borrower_count == 0)
     }
 
+    /// The size of the complete reserve.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Frees the reserve until the result is dropped.
+    pub(crate) fn release(self: &Arc<Self>) -> Released {
+        let mut state = self.state.lock();
+        state.borrower_count += 1;
+        state.files.clear();
+        Released(Arc::clone(self))
+    }
+
     /// Frees the reserve while `work` runs.
-    pub(crate) fn lend<T>(&self, work: impl FnOnce() -> T) -> T {
-        {
-            let mut state = self.state.lock();
-            state.borrower_count += 1;
-            state.files.clear();
-        }
-        let done = work();
-        self.state.lock().borrower_count -= 1;
-        // The disk watch reports a failure, and tries again.
-        drop(self.fill());
-        done
+    pub(crate) fn lend<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
+        let _released = self.release();
+        work()
     }
 
     /// Runs `work`. If the disk is full, runs it again with the reserve.
-    pub(crate) fn lend_if_full(&self, work: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    pub(crate) fn lend_if_full(self: &Arc<Self>, work: impl Fn() -> io::Result<()>) -> io::Result<()> {
         match work() {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => self.lend(work),
             done => done,

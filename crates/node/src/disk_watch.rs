@@ -7,9 +7,14 @@
 //! Deleting cold keys frees space only through a merge, which needs room. So while the disk lacks that room, the watch reports it as
 //! full, and commands that add data are refused.
 //!
+//! Under copy-on-write, a full disk can refuse records whose space is allocated. Their changes are in memory, so the reads of their
+//! partitions fail until they are written. The watch frees the disk reserve for them, and the journal takes no further record until
+//! the reserve is complete again.
+//!
 //! Invariant: a reported fault ends only after [`CLEAR_PROBES`] good probes in a row, so leaderships do not move back
 //! and forth.
 
+use crate::disk_reserve::Released;
 use crate::node::Node;
 use crate::pool::Next;
 use env::WriteFault;
@@ -33,6 +38,8 @@ pub(crate) struct DiskWatch {
     /// The end of the journal at the last turn.
     end: Option<journal::Position>,
     skipped_count: u32,
+    /// Set while the disk reserve is free for records that the journal could not write.
+    released: Option<Released>,
 }
 
 impl DiskWatch {
@@ -44,6 +51,19 @@ impl DiskWatch {
         self.skipped_count != 0
     }
 
+    fn free_reserve_for_stalled_records(&mut self, node: &Node) {
+        if !node.journal.has_stalled_write() {
+            self.released = None;
+            return;
+        }
+        // Larger records would only use up the reserve.
+        let fit = |bytes| bytes <= node.disk_reserve.bytes();
+        if self.released.is_none() && node.journal.bytes_refused_despite_allocation().is_some_and(fit) {
+            node.journal.distrust_allocation(true);
+            self.released = Some(node.disk_reserve.release());
+        }
+    }
+
     pub(crate) fn turn(&mut self, node: &Node) -> Next {
         if self.skips_turn(node) {
             return Next::tick(PROBE_INTERVAL);
@@ -52,7 +72,11 @@ impl DiskWatch {
         if let Some(cluster) = node.cluster.as_ref().filter(|_| node.journal.has_lost_shared_log()) {
             cluster.syncer.wake();
         }
+        self.free_reserve_for_stalled_records(node);
         let (refusal, probed) = (node.journal.refusal(), node.probe_disk(self.reported));
+        if self.released.is_none() && probed.is_none() {
+            node.journal.distrust_allocation(false);
+        }
         let lacks_room = node.watch_merge_room();
         let fault = refusal.or(probed).or(lacks_room.then_some(WriteFault::Space));
         self.differing_count = if fault == self.reported { 0 } else { self.differing_count + 1 };
