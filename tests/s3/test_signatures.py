@@ -80,7 +80,7 @@ def test_a_version_2_url_cannot_get_a_subresource_that_it_does_not_sign(server):
     )
     download = url_for(server, "s3", "get_object", Key="secret")
     assert send(server, "GET", f"{listing}&policyStatus").status == 403
-    assert send(server, "GET", f"{download}&attributes").status == 400
+    assert send(server, "GET", f"{download}&attributes").status == 403
     assert send(server, "GET", f"{download}&attributes&x-amz-object-attributes=ETag").status == 403
     attributes = url_for(server, "s3", "get_object_attributes", Key="secret", ObjectAttributes=["ObjectSize"])
     assert b"<ObjectSize>7<" in send(server, "GET", attributes).body

@@ -4,11 +4,11 @@
 
 use crate::api::{Api, map_error};
 use crate::forms::Form;
-use crate::options;
 use crate::query::Query;
 use crate::signature::Signing;
 use crate::versions::{ensure_no_version, takes_version};
 use crate::withheld::Withheld;
+use crate::{options, signature_v2};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
 use std::sync::Arc;
@@ -22,6 +22,7 @@ impl Admission {
     async fn admit(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         let (api, form) = (&self.0, request.extensions_mut().get::<Form>().cloned());
         let withheld = request.extensions_mut().get::<Withheld>().cloned();
+        let signing = Signing::noted_in(request.extensions_mut());
         let (operation, headers, query) = (request.s3_op().name(), request.headers(), Query::of(request.uri())?);
         if (operation == "PostObject") != form.is_some() {
             return Err(s3_error!(MalformedPOSTRequest, "the Content-Type of the form cannot be read"));
@@ -39,9 +40,10 @@ impl Admission {
             api.executor.lock().await.admit_request(user).map_err(|error| map_error(&error))?;
         }
         api.begin_operation(operation).await;
-        let signing =
-            withheld.map_or_else(|| Signing::of(headers, &query, form.is_some()), |withheld| withheld.signing);
         options::check(operation, request.method(), headers, &query, signing)?;
+        if signing == Signing::UrlV2 {
+            signature_v2::check_url(operation, headers, &query)?;
+        }
         ensure_no_version(query.get("versionId").filter(|_| !takes_version(operation)))?;
         let expected = match &form {
             Some(form) => {

@@ -7,6 +7,7 @@ use crate::address::Address;
 use crate::errors::Details;
 use crate::policy::RequestState;
 use crate::presence::Presence;
+use crate::signature_v2::Claim;
 use commands::blobs::policy::Peer;
 use config::Port;
 use engine::acl::Account;
@@ -27,6 +28,8 @@ pub struct Api {
     presence: Arc<Presence>,
     /// The sender of the current request.
     pub(super) requester: Mutex<Requester>,
+    /// The version 2 signature of the current request.
+    pub(super) claim: Mutex<Option<Claim>>,
     /// The target of the current request.
     pub(super) address: Mutex<Address>,
     /// Whether the client is on this machine.
@@ -69,6 +72,7 @@ impl Api {
             executor: tokio::sync::Mutex::new(executor),
             presence,
             requester: Mutex::default(),
+            claim: Mutex::default(),
             address: Mutex::default(),
             is_loopback,
             request_id: Mutex::default(),

@@ -27,6 +27,7 @@ use crate::presence::Presence;
 use crate::query::Query;
 use crate::receive::OBJECT_BYTES_MAX;
 use crate::signature::{self, Signing};
+use crate::signature_v2::VerifyingKeys;
 use crate::startup::StartupBuckets;
 use crate::table::Table;
 use crate::unread::BodyGate;
@@ -325,7 +326,7 @@ async fn serve_requests(
 fn builder_of(api: &Arc<Api>, config: &Arc<StaticConfigProvider>) -> S3ServiceBuilder {
     let mut builder = S3ServiceBuilder::new(Table(Arc::clone(api)));
     builder.set_config(config.clone());
-    builder.set_auth(AccessKeys(Arc::clone(api)));
+    builder.set_auth(VerifyingKeys(AccessKeys(Arc::clone(api))));
     builder.set_access(Admission(Arc::clone(api)));
     builder.set_host(Hosts(Arc::clone(api)));
     builder
@@ -427,7 +428,8 @@ async fn prepare(
     signature::prepare(parts, &query, signing)?;
     guard::check(&parts.headers, signing)?;
     workarounds::request(parts);
-    signature_v2::normalize(api, parts, &query, signing, address).await?;
+    let claim = signature_v2::normalize(api, parts, &query, signing, address).await?;
+    *api.claim.lock() = claim;
     signature_v4::normalize(api, parts, body, &query, signing).await?;
     Ok(query)
 }
@@ -480,6 +482,9 @@ async fn call(
     };
     let asks_for_attributes = parts.method == Method::GET && query.has("attributes");
     let form = parts.extensions.get::<Form>();
+    if let Some(form) = form {
+        *api.claim.lock() = form.claim();
+    }
     let location = form.map(|form| api.object_url(&parts.headers, &address.bucket, form.field("key")));
     let mut response = service.call(Request::from_parts(parts, body)).await?;
     if let Some(refusal) = memory.take_refusal() {

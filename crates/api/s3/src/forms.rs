@@ -19,6 +19,7 @@ use crate::api::Api;
 use crate::form_file::{FileEnd, stand_in};
 use crate::properties::tags_text;
 use crate::receive::{OBJECT_BYTES_MAX, Reader, too_large};
+use crate::signature_v2::Claim;
 use crate::versions::VERSION_ID;
 use crate::{objects, options};
 use http_body_util::BodyExt;
@@ -135,6 +136,12 @@ impl Form {
     /// The value of a field. Empty if there is none.
     pub fn field(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// Its version 2 signature, unless `s3s` verifies one of version 4.
+    pub fn claim(&self) -> Option<Claim> {
+        let signature = self.0.get("signature").filter(|_| !self.0.contains_key("x-amz-signature"))?;
+        Some(Claim::new(self.field("policy").to_owned(), signature))
     }
 
     /// The sizes of the file that the policy allows.

@@ -17,7 +17,8 @@ use crate::access::{AccessKeys, RequiredAccess};
 use crate::address::Address;
 use crate::api::Api;
 use crate::query::Query;
-use crate::{send, signature};
+use crate::signature::{self, Signing};
+use crate::{send, signature_v2};
 use engine::messages::bucket_listeners::{Filter, LISTENERS_MAX, Listener, Message};
 use hyper::body::Bytes;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
@@ -191,6 +192,9 @@ impl Listen {
         let Some(credentials) = request.credentials else {
             return Err(s3_error!(AccessDenied, "listening to events needs a signed request"));
         };
+        if Signing::noted_in(&request.extensions) == Signing::UrlV2 {
+            return Err(signature_v2::not_signed(EVENTS));
+        }
         let (api, query, user) = (&self.api, Query::of(&request.uri)?, user_of(&self.api));
         let (bucket, prefix) = (api.address.lock().bucket.clone(), query.get("prefix").unwrap_or_default());
         let mut filter = Filter::new(&bucket, prefix, query.get("suffix").unwrap_or_default());

@@ -14,6 +14,7 @@ use crate::errors::{WithDetail, precondition_failed};
 use crate::properties::{self, Properties, checksum_of, part_checksum_of, properties};
 use crate::receive::{IncomingBody, Reader, Received, Stored, algorithm_of_trailer, expected_checksums};
 use crate::send;
+use crate::signature::Signing;
 use crate::snowball::{self, Snowball};
 use crate::versions::{Target, Written};
 use crate::withheld::{Withheld, is_date};
@@ -204,7 +205,8 @@ pub async fn put(
     set_checksum!(output, &sum);
     if is_snowball {
         let Stored::Files(files) = received.stored else { unreachable!("an archive is received into files") };
-        let unpacked = Box::pin(Snowball::new(api, bucket, &conditions, properties).unpack(key, &files)).await;
+        let snowball = Snowball::new(api, bucket, &conditions, properties, Signing::noted_in(&extensions));
+        let unpacked = Box::pin(snowball.unpack(key, &files)).await;
         run_blocking(move || drop(files)).await;
         output.e_tag = Some(strong_etag(&received.md5));
         return unpacked.map(|()| S3Response::new(output));

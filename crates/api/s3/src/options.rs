@@ -26,11 +26,12 @@ use s3s::{S3Error, S3Result, s3_error};
 const SUBRESOURCES: &str = "acl annotation attributes encryption lambdaArn legal-hold part partNumber renameObject restore \
                             retention select tagging torrent uploadId uploads";
 /// The other parameters that select an operation. They mean nothing in the URL of an object, where web pages add their own.
-const OTHER_SUBRESOURCES: &str = "abac accelerate analytics append cors delete events intelligent-tiering inventory lifecycle \
-                                  location logging metadataConfiguration metadataInventoryTable metadataJournalTable \
-                                  metadataTable metrics notification object-lock ownershipControls policy policyStatus \
-                                  publicAccessBlock replication replication-check replication-metrics replication-reset \
-                                  replication-reset-status requestPayment session versioning versions website";
+const OTHER_SUBRESOURCES: &str = "abac accelerate analytics append cors default-storage-class delete events \
+                                  intelligent-tiering inventory lifecycle location logging metadataConfiguration \
+                                  metadataInventoryTable metadataJournalTable metadataTable metrics notification \
+                                  object-lock ownershipControls policy policyStatus publicAccessBlock replication \
+                                  replication-check replication-metrics replication-reset replication-reset-status \
+                                  requestPayment session versioning versions website";
 
 /// Applies to every write, after the rules of its operation.
 const CONDITIONS: &str = "if-match if-none-match if-unmodified-since content-range x-amz-if-* x-amz-object-if-* \
@@ -156,9 +157,15 @@ fn verdict(rule: &str, name: &str, value: &str) -> Option<bool> {
     }
 }
 
-fn lists(list: &str, name: &str) -> bool {
+/// Whether a list has this entry.
+pub fn lists(list: &str, name: &str) -> bool {
     // The search is far quicker, and rules out most names.
     list.contains(name) && list.split_ascii_whitespace().any(|entry| entry == name)
+}
+
+/// The query parameters that select this operation. [`check`] refuses those of all others.
+pub fn subresources_of(operation: &str) -> impl Iterator<Item = &'static str> {
+    rules_of(operation).unwrap_or_default().1.split_ascii_whitespace()
 }
 
 /// Whether a query parameter selects an operation.

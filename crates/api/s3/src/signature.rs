@@ -12,6 +12,7 @@ use crate::checksums::Algorithm;
 use crate::query::Query;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use s3s::{S3Result, s3_error};
 
@@ -43,7 +44,7 @@ const MOVED_HEADERS: [&str; 7] = [
     "expires",
 ];
 
-/// How a request is signed.
+/// How a request is signed. [`prepare`] makes it an extension of the request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Signing {
     Unsigned,
@@ -72,6 +73,16 @@ impl Signing {
         }
     }
 
+    /// How the request with these extensions was signed when it arrived.
+    pub fn noted_in(extensions: &Extensions) -> Signing {
+        *extensions.get().expect("every request is prepared")
+    }
+
+    /// Whether the signature is in the URL. The sender then need not know the secret.
+    pub fn is_presigned(self) -> bool {
+        matches!(self, Signing::UrlV2 | Signing::UrlV4)
+    }
+
     /// Whether a query parameter stands for a header.
     pub fn is_header(self, name: &str) -> bool {
         let is_amz = name.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("x-amz-"));
@@ -86,6 +97,7 @@ impl Signing {
 
 /// Checks what the signature covers, and then copies the query parameters that stand for headers into the headers.
 pub fn prepare(parts: &mut Parts, query: &Query, signing: Signing) -> S3Result<()> {
+    parts.extensions.insert(signing);
     let mut authorizations = parts.headers.get_all(AUTHORIZATION).iter();
     let authorization = authorizations.next().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     let authorization = authorization.unwrap_or_default();

@@ -1,46 +1,81 @@
-//! Checks of version 2 signatures that `s3s` 0.14 omits. It verifies the signature itself.
+//! Checks of version 2 signatures that `s3s` 0.14 omits.
 //!
 //! - The time of a request is at most 15 minutes off. A presigned URL has no such time, and may expire at any date.
 //! - `Content-Type` and `Content-MD5` are signed. `s3s` leaves out a header that is repeated or not UTF-8.
 //! - A request for `/bucket` may be signed as `/bucket/`, as botocore does.
-//! - A presigned URL cannot have a parameter that selects an operation but is not signed.
+//! - The signature is compared in constant time. `s3s` compares it again in variable time, but only sees a valid one.
 //!
-//! As in S3, the signature covers neither the body nor query parameters other than subresources.
+//! As in S3, the signature covers neither the body nor query parameters other than [`SIGNED`].
+//!
+//! Invariant: a presigned URL runs an operation only if everything that selects the operation is signed. So version 2 cannot
+//! presign the operations that are newer than it, such as PutObjectRetention: their signature is that of another operation.
 //!
 //! Source: Amazon S3 API Reference, "Signing and authenticating REST requests".
 
 use crate::access::AccessKeys;
 use crate::address::Address;
 use crate::api::Api;
-use crate::listen;
+use crate::options;
 use crate::query::Query;
 use crate::signature::Signing;
-use hyper::Uri;
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
+use hyper::{HeaderMap, Uri};
 use jiff::fmt::rfc2822::DateTimeParser;
+use percent_encoding::percent_decode_str;
 use ring::hmac;
-use s3s::auth::S3Auth;
-use s3s::{S3Result, s3_error};
+use s3s::auth::{S3Auth, SecretKey};
+use s3s::{S3Error, S3Result, s3_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How far the signer's clock may be off.
 pub const SKEW_SECONDS_MAX: i64 = 15 * 60;
-/// The supported subresources of a bucket that are part of the string to sign, sorted.
-const SUBRESOURCES: [&str; 11] = [
-    "acl",
-    "cors",
-    "delete",
-    "lifecycle",
-    "location",
-    "notification",
-    "policy",
-    "tagging",
-    "uploads",
-    "versioning",
-    "versions",
-];
+/// The query parameters that are part of the string to sign, sorted.
+const SIGNED: &str = "accelerate acl analytics cors defaultObjectAcl delete inventory lifecycle location logging metrics \
+                      notification object-lock partNumber policy replication requestPayment response-cache-control \
+                      response-content-disposition response-content-encoding response-content-language \
+                      response-content-type response-expires restore select select-type storageClass tagging torrent \
+                      uploadId uploads versionId versioning versions website";
+
+/// A signature that is not verified yet, with the text that it must sign.
+pub struct Claim {
+    text: String,
+    signature: Vec<u8>,
+}
+
+impl Claim {
+    /// `signature` is in base64.
+    pub fn new(text: String, signature: &str) -> Claim {
+        Claim { text, signature: base::base64::decode(signature.as_bytes()).unwrap_or_default() }
+    }
+
+    /// Takes the same time wherever the signature differs.
+    fn is_valid(&self, secret: &SecretKey) -> bool {
+        let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.expose().as_bytes());
+        hmac::verify(&key, self.text.as_bytes(), &self.signature).is_ok()
+    }
+}
+
+/// The access keys for `s3s`. It gets a secret only if the request's [`Claim`] is valid, or if there is none.
+///
+/// Verifying before `s3s` is called would look the key up twice, and a follower asks the leader for each lookup.
+pub struct VerifyingKeys(pub AccessKeys);
+
+#[async_trait::async_trait]
+impl S3Auth for VerifyingKeys {
+    async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
+        let VerifyingKeys(keys @ AccessKeys(api)) = self;
+        let secret = keys.get_secret_key(id).await?;
+        if api.claim.lock().as_ref().is_some_and(|claim| !claim.is_valid(&secret)) {
+            return Err(s3_error!(
+                SignatureDoesNotMatch,
+                "the version 2 signature is wrong: is the secret that of the access key?"
+            ));
+        }
+        Ok(secret)
+    }
+}
 
 fn header<'p>(parts: &'p Parts, name: &str) -> Option<&'p str> {
     std::str::from_utf8(parts.headers.get(name)?.as_bytes()).ok()
@@ -73,16 +108,35 @@ fn check_time(parts: &Parts) -> S3Result<()> {
     }
 }
 
-/// Refuses the subresources that are newer than version 2. The holder of a URL could add them to get another operation.
-/// `attributes` is not signed either, but needs the header `x-amz-object-attributes`, which is.
-fn check_subresources(query: &Query) -> S3Result<()> {
-    match [listen::EVENTS, "policyStatus"].into_iter().find(|name| query.has(name)) {
-        Some(name) => Err(s3_error!(AccessDenied, "a version 2 URL does not sign the parameter {name}; use version 4")),
+/// The error for a presigned URL with a parameter that its holder could have added.
+pub fn not_signed(name: &str) -> S3Error {
+    s3_error!(AccessDenied, "a version 2 URL does not sign the parameter {name}; use version 4")
+}
+
+/// Refuses a presigned URL whose signature could be that of a request for another operation or another version.
+pub fn check_url(operation: &str, headers: &HeaderMap, query: &Query) -> S3Result<()> {
+    let is_signed = |name: &str| options::lists(SIGNED, name);
+    // This header is signed, so it can vouch for the parameter `attributes`, but then the parameter must not be removed.
+    let has_attributes = headers.contains_key("x-amz-object-attributes");
+    if has_attributes != (operation == "GetObjectAttributes") {
+        return Err(not_signed("attributes"));
+    }
+    if let Some(name) = options::subresources_of(operation).find(|name| !has_attributes && !is_signed(name)) {
+        return Err(not_signed(name));
+    }
+    // With it, a listing also needs the permission to read the objects.
+    if operation == "ListObjectsV2" && query.get("metadata") == Some("true") {
+        return Err(not_signed("metadata"));
+    }
+    // Values are signed without escapes. So `a=1&b=2` has the signature of `a=1%26b%3D2`, which lacks `b`.
+    let inner = query.pairs().filter(|(name, _)| is_signed(name)).flat_map(|(_, value)| value.split('&').skip(1));
+    match inner.filter_map(|pair| pair.split('=').next()).find(|name| is_signed(name)) {
+        Some(name) => Err(s3_error!(AccessDenied, "in a version 2 URL, a value cannot contain &{name}; use version 4")),
         None => Ok(()),
     }
 }
 
-/// The string to sign for a request on a bucket.
+/// The string to sign. `path` begins with the bucket.
 fn text(parts: &Parts, query: &Query, signing: Signing, path: &str) -> String {
     let time = match signing {
         Signing::UrlV2 => query.get("Expires"),
@@ -95,21 +149,25 @@ fn text(parts: &Parts, query: &Query, signing: Signing, path: &str) -> String {
         amz.entry(name.as_str()).or_default().push(String::from_utf8_lossy(value.as_bytes()).trim().to_owned());
     }
     lines.extend(amz.iter().map(|(name, values)| format!("{name}:{}", values.join(","))));
-    let subresources = SUBRESOURCES.into_iter().filter(|name| query.has(name)).collect::<Vec<_>>().join("&");
+    let pair = |name: &str| {
+        query.get(name).map(|value| if value.is_empty() { name.to_owned() } else { format!("{name}={value}") })
+    };
+    let subresources = SIGNED.split_ascii_whitespace().filter_map(pair).collect::<Vec<_>>().join("&");
     lines.push(if subresources.is_empty() { path.to_owned() } else { format!("{path}?{subresources}") });
     lines.join("\n")
 }
 
-/// Checks a request with a version 2 signature, and gives it the path that was signed. Leaves all other requests unchanged.
+/// Checks a request with a version 2 signature, gives it the path that was signed, and returns its claim. Leaves all other
+/// requests unchanged.
 pub async fn normalize(
     api: &Arc<Api>,
     parts: &mut Parts,
     query: &Query,
     signing: Signing,
     address: &Address,
-) -> S3Result<()> {
+) -> S3Result<Option<Claim>> {
     if !matches!(signing, Signing::HeaderV2 | Signing::UrlV2) {
-        return Ok(());
+        return Ok(None);
     }
     let Some((key_id, signature)) = credential(parts, query, signing) else {
         return Err(s3_error!(InvalidArgument, "a version 2 signature needs an access key and a signature"));
@@ -121,20 +179,26 @@ pub async fn normalize(
     }
     if signing == Signing::HeaderV2 {
         check_time(parts)?;
-    } else if address.key.is_empty() {
-        check_subresources(query)?;
     }
-    if !address.key.is_empty() || parts.uri.path().ends_with('/') {
-        return Ok(());
+    // `s3s` accepts a signature that a client has escaped twice.
+    let signature = percent_decode_str(signature).decode_utf8_lossy();
+    let claim_for = |path: &str| Claim::new(text(parts, query, signing, path), &signature);
+    let path = parts.uri.path();
+    if address.is_virtual {
+        return Ok(Some(claim_for(&format!("/{}{path}", address.bucket))));
+    }
+    if !address.key.is_empty() || path.ends_with('/') {
+        return Ok(Some(claim_for(path)));
     }
     let secret = AccessKeys(Arc::clone(api)).get_secret_key(key_id).await?;
     // Only `s3s` decides whether the request is that of the key's user.
     api.refresh_unsigned_requester();
-    let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.expose().as_bytes());
-    let (path, signature) = (format!("{}/", parts.uri.path()), base::base64::decode(signature.as_bytes()));
-    if hmac::verify(&key, text(parts, query, signing, &path).as_bytes(), &signature.unwrap_or_default()).is_ok() {
-        let target = parts.uri.query().map_or_else(|| path.clone(), |query| format!("{path}?{query}"));
-        parts.uri = Uri::try_from(target).map_err(|_| s3_error!(InvalidURI))?;
+    let with_slash = format!("{path}/");
+    let claim = claim_for(&with_slash);
+    if !claim.is_valid(&secret) {
+        return Ok(Some(claim_for(path)));
     }
-    Ok(())
+    let target = parts.uri.query().map_or_else(|| with_slash.clone(), |query| format!("{with_slash}?{query}"));
+    parts.uri = Uri::try_from(target).map_err(|_| s3_error!(InvalidURI))?;
+    Ok(Some(claim))
 }

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Each object gets the conditions, metadata, tags, ACL, lock and storage class of the request, and the headers in its PAX records
-//! `minio.metadata.NAME`. A record with a checksum or a condition is refused. The archive itself is not stored, but the
-//! requester needs the permission to store it.
+//! `minio.metadata.NAME`. A record with a checksum or a condition is refused. So is one with an ACL or tags if the URL is
+//! presigned, because its body is not signed. The archive itself is not stored, but the requester needs the permission to store it.
 //!
 //! Invariant: nothing is stored if the archive is damaged, or if an object is refused in the first pass. The second pass
 //! checks each object again, and is not atomic.
@@ -18,6 +18,7 @@ use crate::checksums::ExpectedChecksums;
 use crate::options;
 use crate::properties::Properties;
 use crate::receive::{IncomingBody, Reader, Received, Stored};
+use crate::signature::Signing;
 use clients::fair_slots::FairSlots;
 use futures_util::future::join_all;
 use hyper::header::{HeaderName, HeaderValue};
@@ -102,11 +103,18 @@ pub struct Snowball<'r> {
     prefix: String,
     ignores_directories: bool,
     ignores_errors: bool,
+    signing: Signing,
 }
 
 impl<'r> Snowball<'r> {
     /// `properties` are those of the request.
-    pub fn new(api: &'r Api, bucket: &'r str, conditions: &'r ArgsBuilder, properties: Properties) -> Snowball<'r> {
+    pub fn new(
+        api: &'r Api,
+        bucket: &'r str,
+        conditions: &'r ArgsBuilder,
+        properties: Properties,
+        signing: Signing,
+    ) -> Snowball<'r> {
         let mut metadata = properties.metadata.unwrap_or_default();
         let prefix = metadata.get(&format!("{OPTIONS}prefix")).cloned().unwrap_or_default();
         let [ignores_directories, ignores_errors] =
@@ -116,7 +124,7 @@ impl<'r> Snowball<'r> {
         let headers = properties.headers.into_iter();
         let headers = headers.map(|(name, value)| (name, value.filter(|_| name == "storage-class"))).collect();
         let shared = Properties { content_type: None, headers, metadata: Some(metadata), ..properties };
-        Snowball { api, bucket, conditions, shared, prefix, ignores_directories, ignores_errors }
+        Snowball { api, bucket, conditions, shared, prefix, ignores_directories, ignores_errors, signing }
     }
 
     /// The object for an entry. `None` if the entry is left out.
@@ -140,6 +148,12 @@ impl<'r> Snowball<'r> {
             };
             let value = String::from_utf8_lossy(value).into_owned();
             options::check_header(options::ARCHIVE_ENTRY, name.as_str(), &value)?;
+            if self.signing.is_presigned()
+                && matches!(name.as_str(), "x-amz-acl" | "x-amz-tagging")
+                && !value.is_empty()
+            {
+                return Err(s3_error!(AccessDenied, "a presigned URL does not sign its record {name}"));
+            }
             if name == "x-amz-acl" {
                 self.api.ensure_acl_applies(self.bucket, &value).await?;
             }

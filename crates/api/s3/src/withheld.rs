@@ -15,7 +15,6 @@
 //! Invariant: the second pass has the requester, and the verified body, of the first.
 
 use crate::query::Query;
-use crate::signature::Signing;
 use crate::workarounds::add_last_elements;
 use hyper::header::{
     AUTHORIZATION, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES,
@@ -61,8 +60,6 @@ pub fn is_needed(method: &Method, headers: &HeaderMap, query: &Query) -> bool {
 /// What the first pass found and the second does not see. It is an extension of the request.
 #[derive(Clone)]
 pub struct Withheld {
-    /// How the request was signed.
-    pub signing: Signing,
     /// `Some` if it has a valid signature.
     pub credentials: Option<Credentials>,
     /// The query parameter `response-expires`.
@@ -104,7 +101,6 @@ impl S3Route for SecondPass {
     async fn call(&self, first: S3Request<Body>) -> S3Result<S3Response<Body>> {
         let mut query = Query::of(&first.uri)?;
         let mut withheld = Withheld {
-            signing: Signing::of(&first.headers, &query, false),
             credentials: first.credentials,
             response_expires: withheld_expires(&query).map(str::to_owned),
             trailers: first.trailing_headers,

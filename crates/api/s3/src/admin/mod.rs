@@ -20,6 +20,7 @@ mod users;
 
 use crate::api::Api;
 use crate::query::Query;
+use crate::signature::Signing;
 use commands::blobs::policy::Decision;
 use hyper::header::{CONTENT_TYPE, HeaderValue, USER_AGENT};
 use hyper::http::Extensions;
@@ -135,7 +136,9 @@ impl AdminRoute {
     pub async fn of(api: &Arc<Api>, parts: &Parts) -> Option<AdminRoute> {
         let operation = Operation::of(parts).filter(|_| !api.is_virtual_hosted(&parts.headers))?;
         let is_absent = |error: S3Error| *error.code() == S3ErrorCode::NoSuchBucket;
-        let is_admin = is_from_madmin(parts) || api.settings("minio").await.is_err_and(is_absent);
+        // The holder of a presigned URL for an object chooses the user agent.
+        let is_presigned = Signing::noted_in(&parts.extensions).is_presigned();
+        let is_admin = (is_from_madmin(parts) && !is_presigned) || api.settings("minio").await.is_err_and(is_absent);
         is_admin.then(|| AdminRoute { api: Arc::clone(api), operation })
     }
 
@@ -167,6 +170,9 @@ impl AdminRoute {
         let Some(credentials) = request.credentials.take() else {
             return Err(s3_error!(AccessDenied, "the admin API needs a signed request"));
         };
+        if Signing::noted_in(&request.extensions) == Signing::UrlV2 {
+            return Err(s3_error!(AccessDenied, "a version 2 URL does not sign the parameters of the admin API"));
+        }
         let query = Query::of(&request.uri)?;
         self.authorize(&request, &query).await?;
         let body = request.input.store_all_limited(BODY_BYTES_MAX).await;
