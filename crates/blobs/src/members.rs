@@ -38,7 +38,7 @@ use std::time::Duration;
 const WANTED_DIR: &str = "blobs/wanted";
 /// Exists while this member may lack blob files that it does not know of.
 pub const LACKS_ANY_PATH: &str = "blobs/wanted/all";
-/// What follows the id in the name of a file that is being received.
+/// What follows the id in the name of a file that is being received or copied.
 const PART: &str = ".part";
 /// How often a reader polls for a missing blob file. The two limits below bound the number of polls: for a file that is
 /// being fetched, and for one whose name this member may only just have learned.
@@ -96,9 +96,7 @@ impl Store {
         for id in self.ids_in(GONE_DIR)? {
             self.discard(id, &gone_path(id))?;
         }
-        for name in self.names_in(NEW_DIR)?.iter().filter(|name| name.ends_with(PART)) {
-            found(self.disk.remove(&format!("{NEW_DIR}/{name}")))?;
-        }
+        self.remove_parts()?;
         let lacks_any = self.lacks_any()?;
         let ids = self.ids_in(WANTED_DIR)?.into_iter().collect();
         let wanted = Wanted { ids, last: BlobFileId([0; 16]), lacks_any, urgent: BTreeSet::new(), dropped: None };
@@ -140,6 +138,14 @@ impl Store {
         } else {
             Ok(())
         }
+    }
+
+    /// Removes the files that the last run was receiving or copying.
+    pub(crate) fn remove_parts(&self) -> io::Result<()> {
+        for name in self.names_in(NEW_DIR)?.iter().filter(|name| name.ends_with(PART)) {
+            found(self.disk.remove(&format!("{NEW_DIR}/{name}")))?;
+        }
+        Ok(())
     }
 
     fn names_in(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -192,7 +198,7 @@ impl Store {
         if settles { self.move_to_settled(id).map(drop) } else { Ok(()) }
     }
 
-    /// As [`Store::accept_received`], but creates the file `id` as a hard link to the local file `source`.
+    /// As [`Store::accept_received`], but creates the file `id` from the local file `source`, as [`Store::copy`] does.
     ///
     /// # Errors
     /// `Absent`: this member does not have `source`.

@@ -7,7 +7,7 @@ use crate::placed::Placed;
 use crate::space::{Reservation, Space};
 use crate::writer::Writer;
 use base::BlobFileId;
-use env::Disk;
+use env::{Disk, ReadMode};
 use parking_lot::{Condvar, Mutex};
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -180,13 +180,14 @@ impl Store {
         }
     }
 
-    /// Creates the unnamed blob file `id` as a hard link to `source`.
+    /// Creates the unnamed blob file `id` as a hard link to `source`. If the file system refuses the link, as ext4 does
+    /// beyond 65,000 links to a file, this copies the bytes.
     ///
     /// # Durability
     /// As [`Writer::finish`].
     ///
     /// # Errors
-    /// `Absent`: `source` does not exist. Some file systems do not support hard links.
+    /// `Absent`: `source` does not exist. `StorageFull`: the bytes must be copied, and the disk has no room for them.
     pub fn copy(self: &Arc<Self>, source: BlobFileId, id: BlobFileId) -> Result<Unnamed, ReadError> {
         let mut waits = 0;
         let mut copied = loop {
@@ -219,7 +220,11 @@ impl Store {
         }
         if let Err(error) = linked {
             self.state.lock().uploads.remove(&id);
-            return Err(if error.kind() == io::ErrorKind::NotFound { ReadError::Absent(source) } else { error.into() });
+            return match error.kind() {
+                io::ErrorKind::NotFound => Err(ReadError::Absent(source)),
+                io::ErrorKind::AlreadyExists => Err(error.into()),
+                _ => self.link_by_copying(source, id),
+            };
         }
         self.note_created();
         // If the rest fails, this removes the link.
@@ -228,6 +233,20 @@ impl Store {
         (unnamed.bytes, unnamed.crc64) = (copied.data_bytes(), copied.crc64());
         self.sync_new()?;
         Ok(unnamed)
+    }
+
+    /// Writes the copy like a received file: it is verified, no reader sees a part of it, and the caller replicates it.
+    fn link_by_copying(self: &Arc<Self>, source: BlobFileId, id: BlobFileId) -> Result<Unnamed, ReadError> {
+        let source = self.open_here(source)?;
+        let (mut writer, mut block) = (self.receive(id, Some(source.data_bytes()))?, Vec::new());
+        for index in 0..source.block_count() {
+            if writer.must_flush() {
+                writer.flush()?;
+            }
+            source.read_block(index, &mut block, ReadMode::Wait)?;
+            assert_eq!(writer.take(&block), block.len(), "the buffer holds whole blocks");
+        }
+        Ok(writer.finish_received(source.crc64())?)
     }
 
     /// A stand-in for an unnamed blob file that only other members have. Dropping it removes no file.
@@ -431,6 +450,7 @@ impl Store {
         for id in self.ids_in(GONE_DIR)? {
             self.discard(id, &gone_path(id))?;
         }
+        self.remove_parts()?;
         let has_name = |id: &BlobFileId| (kept.contains(id) || !knows_all) && !dropped.contains(id);
         let (named, nameless): (Vec<_>, Vec<_>) = self.ids_in(NEW_DIR)?.into_iter().partition(has_name);
         for id in nameless {

@@ -23,7 +23,7 @@ pub fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a hard link in `target` for each file below `source` that has none yet.
+/// Creates a hard link in `target` for each file below `source` that has none yet. Copies a file that cannot have more links.
 pub(crate) fn link_files(source: &Path, target: &Path) -> io::Result<()> {
     if !source.exists() {
         return Ok(());
@@ -35,10 +35,21 @@ pub(crate) fn link_files(source: &Path, target: &Path) -> io::Result<()> {
         if entry.file_type()?.is_dir() {
             link_files(&entry.path(), &link)?;
         } else if !link.exists() {
-            fs::hard_link(entry.path(), link)?;
+            match fs::hard_link(entry.path(), &link) {
+                Err(error) if error.kind() == io::ErrorKind::TooManyLinks => link_files_copy(&entry.path(), &link)?,
+                linked => linked?,
+            }
         }
     }
     env::sync_dir(target).map(drop)
+}
+
+/// The copy gets its name last, because the next call after a crash skips a file that exists.
+fn link_files_copy(from: &Path, to: &Path) -> io::Result<()> {
+    let draft = to.with_extension("tmp");
+    fs::copy(from, &draft)?;
+    fs::File::open(&draft)?.sync_all()?;
+    fs::rename(draft, to)
 }
 
 /// Puts files of `data_dir` into `dir`, without syncing them. Sealed segments and key files are linked, if possible.

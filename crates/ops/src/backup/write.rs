@@ -555,8 +555,8 @@ impl<'d> Draft<'d> {
         Ok(())
     }
 
-    /// Links the file `from` of the previous backup to `to`, if it is intact and has the expected length. Returns whether
-    /// it did.
+    /// Links the file `from` of the previous backup to `to`, if it is intact and has the expected length. Copies it if it
+    /// cannot have more links. Returns whether `to` exists now.
     pub fn link_previous(&mut self, from: &str, to: &str, expected_bytes: Option<u64>) -> bool {
         let is_blob = to.starts_with(BLOBS_DIR);
         if let Some(upload) = self.upload.as_mut().filter(|_| is_blob) {
@@ -574,11 +574,21 @@ impl<'d> Draft<'d> {
             tracing::warn!(%error, "the previous backup is damaged; the new one takes this file from the data directory");
             return false;
         }
-        if fs::hard_link(from, self.dir.join(to)).is_err() {
-            return false;
+        let target = self.dir.join(to);
+        match fs::hard_link(&from, &target) {
+            Ok(()) => self.written.linked_bytes += checksum.bytes,
+            // The data directory may have lost the file.
+            Err(error) if error.kind() == io::ErrorKind::TooManyLinks => {
+                if let Err(error) = self.pace.read(|| checksum.copy(&from, Extent::Whole, &target)) {
+                    tracing::warn!(%error, "cannot copy a file of the previous backup");
+                    drop(fs::remove_file(&target));
+                    return false;
+                }
+                self.written.copied_bytes += checksum.bytes;
+            }
+            Err(_) => return false,
         }
         self.list.files.insert(to.to_owned(), checksum);
-        self.written.linked_bytes += checksum.bytes;
         true
     }
 
