@@ -51,6 +51,33 @@ def test_a_queue_can_be_deleted_on_a_full_disk_and_at_the_memory_limit(maxmemory
 
 @pytest.mark.long
 @pytest.mark.netns
+def test_the_last_write_that_fits_deletes_the_messages_too():
+    """The journal has room for a command with the name of the queue twice, but not for another one with it once."""
+    queue, keys = "q" * 250, [f"{number:050}" for number in range(5000)]
+    with Cluster("--segment-bytes 1mb", size=1, amqp=True) as cluster, open_channel(cluster.leader()) as channel:
+        (node,) = cluster.nodes
+        if node.disk is None:
+            pytest.skip("loop devices are not available")
+        channel.confirm_delivery()
+        channel.queue_declare(queue)
+        publish(channel, queue, 20)
+        with node.connect() as connection:
+            assert set(connection.pipeline([("SET", key, 1) for key in keys])) == {b"OK"}
+            node.disk.fill()
+            for size in 1 << 19, 1 << 14, 1 << 8, 1:
+                while not isinstance(connection.call("SET", "ballast", os.urandom(size)), Refused):
+                    pass
+            while not isinstance(connection.call("DEL", "x" * 700), Refused):
+                assert connection.call("DEL", keys.pop()) == 1
+        assert channel.queue_delete(queue).method.message_count == 20
+        assert isinstance(node.call("DEL", queue), Refused)
+        node.disk.repair()
+        wait_until(lambda: node.call("SET", "room", 1) == b"OK", "the node takes writes again")
+        assert channel.queue_declare(queue).method.message_count == 0
+
+
+@pytest.mark.long
+@pytest.mark.netns
 def test_a_consumer_outlasts_a_failover_although_its_queue_could_not_be_marked_as_used():
     with Cluster(amqp=True, elections=True) as cluster, open_channel(cluster.follower()) as channel:
         if cluster.leader().disk is None:

@@ -124,7 +124,7 @@ impl Changes<'_> {
         if adds && !self.vhost.topology.lock().admits(bytes) {
             return Err(CallError::Reply(ErrorReply::new(TOPOLOGY_FULL)));
         }
-        // A queue that cannot be read must still lose its mark, or no command could delete it.
+        // A queue that cannot be read must still be deleted.
         let length = if queue == rows::KEY { None } else { self.length(queue).await.or_ended()?.ok().flatten() };
         let queue = if queue == rows::KEY { queue.into() } else { self.vhost.key(queue) };
         let count = rows.len().div_ceil(ROWS_MAX);
@@ -139,10 +139,10 @@ impl Changes<'_> {
                     args.push(value);
                 }
             }
-            match length {
-                _ if index + 1 < count => _ = self.executor.call(&args).await?,
-                Some(length) if !adds => self.write_with_deletion(&args, &queue, length).await?,
-                _ => self.write_last(&args, length.unwrap_or(0)).await?,
+            if index + 1 < count {
+                self.executor.call(&args).await?;
+            } else {
+                self.write_last(&args, length.unwrap_or(0)).await?;
             }
         }
         Ok(length.unwrap_or(0))
@@ -156,26 +156,6 @@ impl Changes<'_> {
             }
             None => self.executor.call(args).await.map(drop),
         }
-    }
-
-    /// As [`Changes::write_last`], and deletes `key` in the same record. If that is refused, the caller must delete the key.
-    async fn write_with_deletion(&mut self, args: &[&[u8]], key: &[u8], result: u32) -> Result<(), CallError> {
-        let receipt = self.receipt;
-        let written = async {
-            for queued in [&[&b"MULTI"[..]], &[&b"ATOMIC"[..]], args, &[b"DEL", key]] {
-                self.executor.call(queued).await?;
-            }
-            self.write_last(&[b"EXEC"], result).await
-        }
-        .await;
-        // After an error, the transaction may still be open.
-        self.executor.session().transaction = None;
-        if !matches!(written, Err(CallError::Reply(_))) {
-            return written;
-        }
-        // On a full disk, single commands may use more of the journal's reserve than a transaction.
-        self.receipt = receipt;
-        self.write_last(args, result).await
     }
 
     /// Removes the row of a queue or an exchange, those of its bindings, and its messages. Returns the bindings, and the number of
@@ -280,7 +260,7 @@ impl Changes<'_> {
         for consumer in queue.into_iter().flat_map(|queue| queue.consumers) {
             consumer.mailbox.put(Notification::Cancelled { channel: consumer.id.channel, tag: consumer.tag });
         }
-        // A publisher may have recreated the key before it could notice, or the disk was too full to delete it with the row.
+        // A publisher may have recreated the key before it could notice.
         self.delete_orphaned_key(name).await?;
         self.delete_unbound(bindings).await?;
         Ok(length)
@@ -301,8 +281,13 @@ impl Changes<'_> {
     /// Deletes the key of a deleted queue, unless a client has declared the queue again.
     async fn delete_orphaned_key(&mut self, queue: &[u8]) -> Result<(), CallError> {
         let is_used = self.vhost.topology.lock().uses_key(queue);
-        if !is_used && self.length(queue).await?.is_some() {
-            self.executor.call(&[b"DEL", &self.vhost.key(queue)]).await?;
+        let key = self.vhost.key(queue);
+        // A full disk refuses DEL even if there is nothing to delete.
+        if !is_used
+            && self.executor.query(&[b"EXISTS", &key]).await?.integer() != 0
+            && self.length(queue).await?.is_some()
+        {
+            self.executor.call(&[b"DEL", &key]).await?;
         }
         Ok(())
     }

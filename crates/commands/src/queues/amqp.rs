@@ -200,7 +200,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             touches: Touches::keys(&[KeyUse::RW_UPDATE]),
             keys: Keys::Range { first: 2, last: 3, step: 1 },
             complexity: "O(N) for N fields",
-            summary: "Removes fields of the AMQP topology and the mark of a declared queue. For no queue, repeat the first key.",
+            summary: "Removes fields of the AMQP topology and the mark of a declared queue. With fields, it also deletes the queue. For no queue, repeat the first key.",
             syntax: "key queue [field [field ...]]",
             handler: topology::undeclare,
             ..SUBCOMMAND

@@ -10,8 +10,8 @@
 use engine::acl::split_vhost;
 use engine::call::{Call, Flow};
 use engine::error::Error;
-use keyspace::Kind;
 use keyspace::tx::is_legacy_topology_row;
+use keyspace::{Event, Kind};
 use values::databases::TOPOLOGY_KEY;
 use values::hash::{Field, Hash};
 
@@ -125,6 +125,8 @@ pub(super) fn declare(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 /// AMQP UNDECLARE amqp:topology queue [field ...]
+///
+/// With fields, it also deletes the messages. If another command did that and failed, the next queue of this name would have them.
 pub(super) fn undeclare(call: &mut Call<'_>) -> Result<Flow, Error> {
     let queue = prepare_change(call)?;
     let mut fields: Vec<&[u8]> = (4..call.arg_count()).map(|at| call.arg(at)).collect();
@@ -137,6 +139,10 @@ pub(super) fn undeclare(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     if let Some(queue) = queue {
         call.tx.set_declared(queue, false);
+        let is_queue = call.tx.peek(queue).is_some_and(|found| call.tx.entry(found).kind() == Kind::Queue);
+        if 4 < call.arg_count() && is_queue && call.tx.delete(queue) {
+            call.notify(Event::Generic, "del", queue);
+        }
     }
     call.reply.ok();
     Ok(Flow::Done)
