@@ -24,6 +24,7 @@ from tests.harness.amqp import (
     message,
     method,
 )
+from tests.harness.buckets import configure
 from tests.harness.disk import Disk, run
 from tests.harness.files import sizes, undisturbed
 from tests.harness.health import QUIET_DISK, findings
@@ -263,11 +264,16 @@ def test_a_burst_of_small_writes_leaves_the_reserve_to_deletions(start_server, i
         assert client.call("DEL", "deleted") == 1
 
 
+def add_lasting(client):
+    assert client.call("RPUSH", "lasting", *range(5000)) == 5000
+
+
 def use_up_the_reserve(server, client):
-    """Writes to a full disk until even a change of the key `lasting` that adds no data is refused."""
+    """Writes to a full disk until even a pop from the list of `add_lasting` is refused."""
     write_until_refused(client)
     server.disk.fill()
-    assert any(isinstance(client.pipeline([("EXPIRE", "lasting", 1_000_000)] * 200)[-1], Refused) for _ in range(5000))
+    for command in ("EXPIRE", "lasting", 1_000_000), ("LPOP", "lasting"):
+        assert any(isinstance(client.pipeline([command] * 200)[-1], Refused) for _ in range(5000))
 
 
 @pytest.mark.long
@@ -285,7 +291,7 @@ def test_amqp_messages_are_settled_when_the_disk_has_room_again(start_server, di
         consumer.socket.sendall(message("q", b"x") * 20)
         for _ in range(20):
             consumer.wait(DELIVER)
-        assert client.call("SET", "lasting", 1) == b"OK"
+        add_lasting(client)
         with no_space(server):
             use_up_the_reserve(server, client)
             # The first 10 are acknowledged. Closing the channel requeues the others.
@@ -313,7 +319,7 @@ def test_a_temporary_amqp_queue_is_deleted_when_the_disk_has_room_again(start_se
         consumer.consume("q")
         consumer.socket.sendall(message("q", b"x"))
         consumer.wait(DELIVER)
-        assert client.call("SET", "lasting", 1) == b"OK"
+        add_lasting(client)
         with no_space(server):
             use_up_the_reserve(server, client)
             consumer.close()
@@ -335,7 +341,7 @@ def test_an_amqp_queue_that_is_declared_again_outlives_its_failed_deletion(start
             owner.consume(queue)
             owner.socket.sendall(message(queue, b"x"))
             owner.wait(DELIVER)
-        assert client.call("SET", "lasting", 1) == b"OK"
+        add_lasting(client)
         with no_space(server):
             use_up_the_reserve(server, client)
             owner.call(CHANNEL_CLOSE, bytes(7), CHANNEL_CLOSE_OK)
@@ -479,10 +485,77 @@ def test_a_leader_accepts_only_what_its_full_followers_can_store(start_cluster, 
     fill_followers(cluster, leader)
     use_up_room(cluster, leader, write)
     assert [node.call("GET", "kept") for node in cluster.nodes] == [b"old"] * 3
-    if write is not prolong_in_pipeline:
-        assert leader.call("DEL", "deleted") == 1, "scripts and transactions leave half of the reserve"
+    assert leader.call("DEL", "deleted") == 1, "what frees nothing leaves half of the reserve"
     assert leader.call("FLUSHALL") == b"OK"
     wait_for_writes(leader, RESUME_SECONDS)
+
+
+# Writes that free nothing, and can be repeated. The last one has a record only if another node has sent it.
+FUTILE_WRITES = [
+    [("EXPIRE", "lasting", 1_000_000)],
+    [("GETEX", "kept", "EX", 1_000_000), ("PERSIST", "kept")],
+    [("RENAME", "kept", "moved"), ("RENAME", "moved", "kept")],
+    [("SMOVE", "set", "other", "a"), ("SMOVE", "other", "set", "a")],
+    [("XCLAIM", "stream", "group", "consumer", 0, "1-1", "FORCE", "JUSTID")],
+    [("BLOB", "DEL", "box", "blob", "WITHVERSION")],
+    [("MULTI",), ("DEL", "absent"), ("EXPIRE", "lasting", 1_000_000), ("EXEC",)],
+    [("EVAL", "return redis.call('PUBLISH', 'channel', 'message')", 0)],
+]
+REMOVALS = [
+    [("DEL", "deleted:0")],
+    [("GETDEL", "deleted:1")],
+    [("MULTI",), ("UNLINK", "deleted:2"), ("EXEC",)],
+    [("EVAL", "return redis.call('DEL', KEYS[1])", 1, "deleted:3")],
+    [("BZPOPMIN", "deleted:4", 1)],
+]
+
+
+def check_only_removals_use_up_the_reserve(leader, entry, full_nodes):
+    """Sends the commands to `entry`."""
+
+    def is_refused(commands):
+        return any("no space left" in str(reply) for reply in client.pipeline(commands))
+
+    configure(leader, "box", "versioning", {"Status": "Enabled"})
+    with entry.connect() as client:
+        add_lasting(client)
+        setup = [("SET", key, 1) for key in ("kept", *(f"deleted:{number}" for number in range(4)))]
+        setup += [("ZADD", "deleted:4", 1, "a"), ("SADD", "set", "a"), ("XADD", "stream", "1-1", "a", 1)]
+        setup += [("XGROUP", "CREATE", "stream", "group", 0), *itertools.chain(*FUTILE_WRITES)]
+        assert not any(isinstance(reply, Refused) for reply in client.pipeline(setup))
+        for node in full_nodes:
+            node.disk.fill()
+        wait_until(lambda: is_refused([("SET", "ballast", LARGE[:20_000])]), "growth is refused")
+        for commands in FUTILE_WRITES:
+            # Each of these would take more than the reserve.
+            for _ in range(400 if commands is FUTILE_WRITES[0] else 20):
+                for node in full_nodes:
+                    node.disk.fill()
+                client.pipeline(commands * 100)
+        assert is_refused(FUTILE_WRITES[0])
+        assert [commands for commands in REMOVALS if is_refused(commands)] == []
+        assert client.call("EXISTS", *(f"deleted:{number}" for number in range(5))) == 0
+        assert any(is_refused([("LPOP", "lasting")]) for _ in range(5000))
+        assert "Deletes succeed only while they fit" in str(client.call("DEL", "lasting", LONG_KEY))
+        assert client.call("FLUSHALL") == b"OK"
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+def test_only_removals_use_up_the_reserve_of_a_single_node(start_server):
+    with on_own_disk(start_server) as server:
+        check_only_removals_use_up_the_reserve(server, server, [server])
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+def test_only_removals_use_up_the_reserve_of_full_followers(start_cluster):
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES)
+    leader = cluster.leader()
+    assert request(leader, "PUT", "") < 300
+    check_only_removals_use_up_the_reserve(leader, cluster.follower(), set(cluster.nodes) - {leader})
 
 
 @pytest.mark.long

@@ -18,7 +18,7 @@ use crate::host::{Host, JobEvent};
 use crate::nested::{Observer, Origin};
 use crate::quotas::databases::Writes;
 use crate::refuse;
-use crate::reserve::LARGE_BYTES;
+use crate::reserve::{LARGE_BYTES, claim_of};
 use crate::run::Resolved;
 use crate::spec::{Flags, Group, Scope};
 use base::DbId;
@@ -56,8 +56,8 @@ pub(crate) struct Undo {
     is_script_atomic: Option<bool>,
     /// It will be undone in any case.
     pub(crate) is_trial: bool,
-    /// A step may have added data.
-    has_added: bool,
+    /// The weakest right to the reserve of a full disk among its writes, as far as it matters.
+    claim: Option<Claim>,
     pub(crate) writes: Writes,
     pub(crate) catching: Catching,
     actions: Vec<Action>,
@@ -236,8 +236,13 @@ impl Call<'_> {
     /// It would have to be undone, and cannot be.
     #[inline]
     pub(super) fn prepare_undo(&mut self, resolved: Resolved) -> Result<(), Error> {
+        let is_short = self.refuse_growth.is_some();
         let Some(undo) = self.undo() else { return Ok(()) };
-        undo.has_added |= resolved.spec.flags.has(Flags::DENYOOM);
+        if resolved.spec.flags.has(Flags::DENYOOM) {
+            undo.claim = Some(Claim::Growth);
+        } else if is_short && resolved.spec.flags.has(Flags::WRITE) {
+            undo.claim = undo.claim.max(Some(claim_of(resolved.spec).max(Claim::Deletion)));
+        }
         // A trial ignores this error, unless it is atomic.
         let must_undo = undo.is_atomic || undo.is_trial || undo.is_script_atomic == Some(true);
         if must_undo && !is_reversible(resolved) { Err(irreversible(resolved)) } else { Ok(()) }
@@ -265,7 +270,7 @@ impl Call<'_> {
     /// It has aborted.
     pub fn check_or_abort(&mut self) -> Result<(), Error> {
         let Some(undo) = self.undo() else { return Ok(()) };
-        let (claim, writes) = (if undo.has_added { Claim::Growth } else { Claim::Batch }, undo.writes);
+        let (claim, writes) = (undo.claim.unwrap_or(Claim::Batch), undo.writes);
         let checked = match undo.cause.take() {
             Some(cause) => Err(cause),
             None => self.check_disk(claim).and_then(|()| self.check_growth(writes)),
@@ -274,8 +279,10 @@ impl Call<'_> {
     }
 
     fn check_disk(&self, claim: Claim) -> Result<(), Error> {
-        let bytes = if self.mode.checks().disk { self.tx.changed_bytes() } else { 0 };
-        if bytes == 0 || (bytes <= LARGE_BYTES && self.refuse_growth.is_none()) {
+        let bytes = self.tx.changed_bytes();
+        // Messages alone get a record, too, if the session wants a receipt.
+        let has_record = bytes != 0 || (self.session.receipts.is_some() && self.tx.has_messages());
+        if !has_record || !self.mode.checks().disk || (bytes <= LARGE_BYTES && self.refuse_growth.is_none()) {
             return Ok(());
         }
         self.tx.refuse_changes(claim, bytes + RECORD_FRAME_BYTES).map_or(Ok(()), |shortage| Err(shortage.into()))

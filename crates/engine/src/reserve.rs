@@ -3,6 +3,7 @@
 //! Deliberately not here: transactions and scripts, which are judged by their record (`abort.rs`).
 
 use crate::error::Error;
+use crate::quotas::users::only_deletes;
 use crate::spec::{Flags, Spec};
 use crate::staging::large_body;
 use journal::Journal;
@@ -12,6 +13,25 @@ use wire::args::Args;
 
 /// The journal is asked for room for a record of this size, even if the disk is not known to be full.
 pub(crate) const LARGE_BYTES: usize = 16 << 10;
+
+/// The commands and subcommands that write only if they remove data, beside those of [`only_deletes`].
+const REMOVALS: &str = "ack blmpop blpop brpop bypass bzmpop bzpopmax bzpopmin cut delconfig delconsumer delete delversion destroy \
+                        flush getdel hgetdel json.arrpop json.arrtrim json.clear lmpop lpop migrate purge rpop spop undeclare \
+                        zmpop zpopmax zpopmin";
+
+/// The right of a command that writes to the reserve of a full disk.
+///
+/// The second half of the reserve is only for commands that remove data. Any other one could be repeated until it is used up, and
+/// would free nothing.
+#[cold]
+pub(crate) fn claim_of(spec: &Spec) -> Claim {
+    match spec.name {
+        _ if spec.flags.has(Flags::DENYOOM) => Claim::Growth,
+        "flushall" | "flushdb" => Claim::Flush,
+        name if only_deletes(spec) || REMOVALS.split(' ').any(|removal| removal == name) => Claim::Deletion,
+        _ => Claim::Batch,
+    }
+}
 
 fn args_bytes(args: &Args<'_>) -> usize {
     args.iter().map(<[u8]>::len).sum()
@@ -29,7 +49,6 @@ pub(crate) fn ensure_growth_fits(journal: &Journal, spec: &Spec, args: &Args<'_>
 /// Checks a command that adds no data. Otherwise deletes would pile up in memory once the reserve is used up, and reads would
 /// wait for writes that cannot happen.
 #[cold]
-pub(crate) fn ensure_deletion_fits(journal: &Journal, spec: &Spec, args: &Args<'_>) -> Result<(), Error> {
-    let claim = if matches!(spec.name, "flushall" | "flushdb") { Claim::Flush } else { Claim::Deletion };
-    claim.refusal(journal, args_bytes(args)).map_or(Ok(()), |shortage| Err(shortage.into()))
+pub(crate) fn ensure_change_fits(journal: &Journal, spec: &Spec, args: &Args<'_>) -> Result<(), Error> {
+    claim_of(spec).refusal(journal, args_bytes(args)).map_or(Ok(()), |shortage| Err(shortage.into()))
 }

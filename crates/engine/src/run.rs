@@ -370,7 +370,7 @@ fn admit(
         reserve::ensure_growth_fits(engine.journal, spec, args)?;
     }
     if moment.refuse_growth.is_some() && spec.flags.has(Flags::WRITE) {
-        reserve::ensure_deletion_fits(engine.journal, spec, args)?;
+        reserve::ensure_change_fits(engine.journal, spec, args)?;
     }
     Ok(())
 }

@@ -184,6 +184,13 @@ pub(super) fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
     options.ensure_fit(place.record())?;
     let exists = place.record().is_some();
     let marker = if exists || options.with_version { place.next_marker(call)? } else { None };
+    // A delete marker frees nothing.
+    if marker.is_some()
+        && call.refuse_growth.is_some()
+        && let Some(shortage) = call.tx.refuse_changes(keyspace::tx::reserve::Claim::Batch, place.name.len())
+    {
+        return Err(shortage.into());
+    }
     if exists || marker.is_some() {
         let (name, mut events) = (place.name, place.events(call)?);
         let event = if marker.is_some() { EventType::DeleteMarkerCreated } else { EventType::Delete };

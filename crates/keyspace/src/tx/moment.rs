@@ -39,7 +39,11 @@ impl Shortage {
     pub fn of_reply(reply: &[u8]) -> Option<Shortage> {
         use Shortage::{Descriptors, Inodes, KeyMemory, MaxMemory, Space, Unwritable};
         let known = [MaxMemory, KeyMemory, Space, Inodes, Descriptors, Unwritable];
-        (!reply.is_empty()).then(|| known.into_iter().find(|one| one.reply().as_bytes() == reply).unwrap_or(Space))
+        // Releases differ in what follows the cause.
+        let has_cause = |one: &Shortage| {
+            one.reply().split_inclusive(": ").next().is_some_and(|cause| reply.starts_with(cause.as_bytes()))
+        };
+        (!reply.is_empty()).then(|| known.into_iter().find(has_cause).unwrap_or(Space))
     }
 
     /// Whether memory is short. Otherwise the journal cannot be written.
@@ -55,16 +59,16 @@ impl Shortage {
                 "OOM command not allowed: the keys, which cannot spill to disk, take nearly all the memory that the process may use."
             }
             Shortage::Space => {
-                "MISCONF Larder's journal has no space left on its device: commands that may write are refused until there is, reads and deletes go on."
+                "MISCONF Larder's journal has no space left on its device: commands that may write are refused until there is. Reads go on. Deletes succeed only while they fit the journal's reserve."
             }
             Shortage::Inodes => {
-                "MISCONF Larder's journal has no space left on its device, which has no free inodes: commands that may write are refused until it has, reads and deletes go on."
+                "MISCONF Larder's journal has no space left on its device, which has no free inodes: commands that may write are refused until it has. Reads go on. Deletes succeed only while they fit the journal's reserve."
             }
             Shortage::Descriptors => {
-                "MISCONF Larder has no file descriptors left for its journal: commands that may write are refused until it has, reads and deletes go on."
+                "MISCONF Larder has no file descriptors left for its journal: commands that may write are refused until it has. Reads go on. Deletes succeed only while they fit the journal's reserve."
             }
             Shortage::Unwritable => {
-                "MISCONF Larder's data directory is not writable: commands that may write are refused until it is, reads and deletes go on."
+                "MISCONF Larder's data directory is not writable: commands that may write are refused until it is. Reads go on. Deletes succeed only while they fit the journal's reserve."
             }
         }
     }

@@ -19,14 +19,15 @@ pub const RECORD_FRAME_BYTES: usize = 1 << 10;
 /// Enough for a record that flushes every database in every partition.
 const FLUSH_BYTES: u32 = 16 << 10;
 
-/// A kind of write, by its right to the journal's reserve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A kind of write, by its right to the journal's reserve. A greater one is refused earlier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
     /// FLUSHALL or FLUSHDB. It may use all of the reserve.
     Flush,
-    /// One command that adds no data. It leaves room for a flush.
+    /// A command, a transaction or a script that only removes data. It leaves room for a flush.
     Deletion,
-    /// A transaction or a script that adds no data, or a command that writes much more than its arguments. It leaves half of the reserve.
+    /// Any other write that adds no data, such as EXPIRE, or a command that writes much more than its arguments. It leaves half of the
+    /// reserve.
     Batch,
     /// A script that has added data. It stays away from the reserve.
     Growth,
