@@ -49,6 +49,18 @@ impl fmt::Display for ReadError {
     }
 }
 
+impl ReadError {
+    /// Whether the file belongs in quarantine. A file that the disk cannot read does only if another member can replace it, because
+    /// the disk may recover.
+    pub fn is_damage(&self, is_replaceable: bool) -> bool {
+        match self {
+            ReadError::Damaged { .. } => true,
+            ReadError::Io(error) => is_replaceable && env::is_unreadable(error),
+            ReadError::Absent(_) | ReadError::WouldWait => false,
+        }
+    }
+}
+
 impl std::error::Error for ReadError {}
 
 impl From<io::Error> for ReadError {

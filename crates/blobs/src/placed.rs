@@ -101,6 +101,7 @@ impl Store {
             self.with_placed(|placed| placed.staged.remove(&id));
             match self.open_at(id, &new_path(id)) {
                 Ok(_) => _ = self.move_to_settled(id)?,
+                Err(ReadError::Io(error)) if env::is_unreadable(&error) => {}
                 Err(ReadError::Io(error)) => return Err(error),
                 Err(_) => _ = found(self.disk.remove(&new_path(id)))?,
             }
@@ -135,7 +136,7 @@ impl Store {
                     return Ok((!is_staged && !state.uploads.contains(&id)).then(|| blob_file.data_bytes()));
                 }
                 // After any other error the file counts as missing, so that a good copy replaces it.
-                Err(ReadError::Io(error)) if env::is_out_of_descriptors(&error) => return Err(error),
+                Err(ReadError::Io(error)) if env::is_out_of_resources(&error) => return Err(error),
                 Err(ReadError::Damaged { .. }) if path == settled_path(id) => _ = self.quarantine(id)?,
                 Err(_) => {}
             }

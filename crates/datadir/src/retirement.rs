@@ -60,6 +60,15 @@ impl MemberFiles {
         matches!(voters[..], [voter] if self.vote.is_none_or(|vote| vote.member == voter.id))
     }
 
+    /// Whether the member gives up its data because of `error`. A disk that cannot read may recover, so for that the other voters
+    /// must be known to be a majority.
+    pub fn retires_for(&self, error: &(dyn Error + 'static)) -> bool {
+        let voters = self.members.iter().flat_map(Members::list).filter(|member| member.role == Role::Voter);
+        let (own, others): (Vec<_>, Vec<_>) =
+            voters.partition(|member| self.vote.is_none_or(|vote| vote.member == member.id));
+        (is_damage(error) && !self.is_sole_voter()) || (is_unreadable(error) && own.len() < others.len())
+    }
+
     /// The record that retires this member for `reason`.
     pub fn retirement(&self, reason: &str) -> Retirement {
         let members = self.members.iter().flat_map(Members::list);
@@ -182,10 +191,22 @@ pub fn is_damage(error: &(dyn Error + 'static)) -> bool {
     })
 }
 
+/// Whether an error, or one of its causes, is that the disk cannot deliver the bytes of a file.
+fn is_unreadable(error: &(dyn Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |error| (*error).source()).any(|error| {
+        match (error.downcast_ref(), error.downcast_ref()) {
+            (Some(journal::Error::Unreadable { .. }), _) => true,
+            (Some(journal::Error::Io { op: "read", source, .. }), _)
+            | (_, Some(OpenError::Io { op: "read", source, .. })) => env::is_unreadable(source),
+            _ => false,
+        }
+    })
+}
+
 /// Notes the damaged record at which a member has to stop, so that it repairs that after a restart. Returns false if there is no
 /// other replica, or if the member has stopped there before.
 pub fn note_damage(dir: &Path, error: &journal::Error) -> bool {
-    let Some(at) = error.damaged_at().filter(|_| is_damage(error)) else { return false };
+    let Some(at) = error.damaged_at().filter(|_| is_damage(error) || is_unreadable(error)) else { return false };
     let (path, line) = (dir.join(DAMAGED_PATH), at.to_raw().to_string());
     let noted = fs::read_to_string(&path).unwrap_or_default();
     MemberFiles::read(dir).is_some_and(|files| !files.is_sole_voter())
@@ -200,8 +221,7 @@ pub(crate) fn restart_if_replaceable(data_dir: &Path, error: &journal::Error) {
         tracing::error!("{error}; restarting in order to repair it");
         crate::program::restart(None);
     }
-    if is_damage(error)
-        && let Some(files) = MemberFiles::read(data_dir).filter(|files| !files.is_sole_voter())
+    if let Some(files) = MemberFiles::read(data_dir).filter(|files| files.retires_for(error))
         && files.retirement(&error.to_string()).write(data_dir).is_ok()
     {
         tracing::error!("{error}; restarting, because a command cannot continue");

@@ -58,7 +58,7 @@ pub struct Scanned {
 }
 
 impl Journal {
-    /// Notes that the record at `at` may be damaged. Every read that fails a checksum does that.
+    /// Notes that the record at `at` may be damaged. Every read that fails a checksum, or that the disk cannot serve, does that.
     #[cold]
     pub fn add_suspect(&self, at: Position) {
         let mut suspects = self.suspects.lock();
@@ -107,6 +107,10 @@ impl Journal {
                 scanned.damaged.push(range(0..u32::MAX, damage));
                 return Ok(scanned);
             }
+            Err(Error::Unreadable { .. }) => {
+                scanned.damaged.push(range(0..u32::MAX, Damage::Unreadable));
+                return Ok(scanned);
+            }
             opened => opened?,
         };
         let end = if written.segment == id { u64::from(written.offset) } else { u64::MAX };
@@ -118,9 +122,9 @@ impl Journal {
                 scanned.next = Some(at);
                 break;
             }
-            let damage = match window.record(offset)? {
-                Ok(record) if record.head.kind == RecordKind::Seal => break,
-                Ok(record) => {
+            let damage = match window.record(offset) {
+                Ok(Ok(record)) if record.head.kind == RecordKind::Seal => break,
+                Ok(Ok(record)) => {
                     if record.head.kind.is_content() {
                         visit(at, &record).map_err(|source| Error::Visitor { at, source })?;
                     }
@@ -128,12 +132,11 @@ impl Journal {
                     offset += record.stored_bytes;
                     continue;
                 }
-                Err(damage) => damage,
+                Ok(Err(damage)) => damage,
+                Err(Error::Unreadable { .. }) => Damage::Unreadable,
+                Err(error) => return Err(error),
             };
-            let next = match window.head(offset)?.filter(|_| damage != Damage::Short) {
-                Some(head) => Some(offset + head.record_bytes()),
-                None => window.seek(offset)?.record,
-            };
+            let next = window.next_after_damaged(offset, damage)?;
             // Later records of the active segment are not damaged.
             let unread_end = u32::try_from(end).unwrap_or(u32::MAX);
             scanned.damaged.push(range(offset..next.unwrap_or(unread_end), damage));

@@ -11,7 +11,7 @@ use env::WriteFault;
 use crate::position::{Position, SegmentId};
 use crate::record::{BODY_BYTES_MAX, Damage};
 use crate::repair::Discard;
-use crate::segment::{JOURNAL_DIR, parse_name};
+use crate::segment::{JOURNAL_DIR, parse_name, segment_path};
 
 /// An error of code that visits records.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -34,6 +34,14 @@ pub enum Error {
         offset: u64,
         /// What is wrong there.
         damage: Damage,
+    },
+    /// The disk cannot deliver bytes of a segment. Unlike `Corrupt`, this does not show that they are lost, so it never causes a
+    /// truncation or a salvage.
+    Unreadable {
+        /// The start of the record, or offset 0 for the segment's header.
+        at: Position,
+        /// The system's error.
+        source: io::Error,
     },
     /// The segment was written by a release with another format.
     FormatUnknown {
@@ -111,18 +119,33 @@ impl Error {
         Error::Io { op, file: file.to_owned(), source }
     }
 
+    /// The error for a failed read of the record at `at`.
+    pub(crate) fn of_read(op: &'static str, at: Position, source: io::Error) -> Error {
+        if env::is_unreadable(&source) {
+            Error::Unreadable { at, source }
+        } else {
+            Error::io(op, &segment_path(at.segment), source)
+        }
+    }
+
     /// `Full` if the operation may be repeated, else `Io`.
     pub(crate) fn space_or_io(op: &'static str, file: &str, source: io::Error) -> Error {
         WriteFault::of(&source).map_or_else(|| Error::io(op, file, source), Error::Full)
     }
 
-    /// Whether a [`WriteFault`] caused it, so that the operation can be retried. Such a fault can prevent reads, too.
+    /// Whether a [`WriteFault`] or a lack of memory caused it, so that the operation can be retried. Such a fault can prevent reads, too.
     pub fn is_temporary(&self) -> bool {
-        matches!(self, Error::Full(_)) || matches!(self, Error::Io { source, .. } if WriteFault::of(source).is_some())
+        match self {
+            Error::Io { source, .. } => WriteFault::of(source).is_some() || env::is_out_of_resources(source),
+            other => matches!(other, Error::Full(_)),
+        }
     }
 
-    /// For `Corrupt` in a segment, the position of the damage.
+    /// For `Unreadable`, and for `Corrupt` in a segment, the position of the damage.
     pub fn damaged_at(&self) -> Option<Position> {
+        if let Error::Unreadable { at, .. } = self {
+            return Some(*at);
+        }
         let Error::Corrupt { file, offset, .. } = self else { return None };
         let segment = parse_name(file.strip_prefix(JOURNAL_DIR)?.strip_prefix('/')?)?;
         Some(Position { segment, offset: u32::try_from(*offset).ok()? })
@@ -148,6 +171,9 @@ impl fmt::Display for Error {
             Error::Corrupt { file, offset, damage } => {
                 write!(f, "{file} is damaged at offset {offset}: {}", damage.describe())
             }
+            Error::Unreadable { at, source } => {
+                write!(f, "cannot read {} at offset {}: {source}", segment_path(at.segment), at.offset)
+            }
             Error::FormatUnknown { file, version } => {
                 write!(f, "{file} has format {version}, which this release does not know")
             }
@@ -170,9 +196,10 @@ impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             Error::Visitor { source, .. } => Some(&**source),
-            Error::Io { source, .. } | Error::SyncFailed { source, .. } | Error::WriteFailed { source, .. } => {
-                Some(source)
-            }
+            Error::Io { source, .. }
+            | Error::Unreadable { source, .. }
+            | Error::SyncFailed { source, .. }
+            | Error::WriteFailed { source, .. } => Some(source),
             Error::RecordTooLarge { .. }
             | Error::Full(_)
             | Error::ThreadEnded { .. }

@@ -33,7 +33,7 @@ use env::Disk;
 use crate::beyond::{Beyond, open_or_blank};
 use crate::error::{BoxError, Error};
 use crate::position::{Position, SegmentId};
-use crate::record::{Damage, Record, RecordKind};
+use crate::record::{Damage, Record, RecordKind, VerifiedHead};
 use crate::segment::{self, HEADER_BYTES, JOURNAL_DIR, Segment, segment_path};
 use crate::segment_table::SegmentInfo;
 use crate::window::Window;
@@ -52,7 +52,7 @@ pub trait Replay {
         Position::ZERO
     }
 
-    /// Whether to continue after the batch or image at `at`, whose body is damaged. The record stays in the journal, and
+    /// Whether to continue after the batch or image at `at`, whose body is damaged or unreadable. The record stays in the journal, and
     /// reading it fails until it is restored.
     fn skips_damaged(&mut self, _at: Position) -> bool {
         false
@@ -275,10 +275,16 @@ impl Recovery<'_> {
             return Err(corrupt(at, Damage::Short));
         }
         loop {
-            let record = match window.record(at.offset)? {
-                Ok(record) => record,
-                Err(Damage::Unknown) => return Err(corrupt(at, Damage::Unknown)),
-                Err(damage) => return Ok((at, Some(damage))),
+            let record = match window.record(at.offset) {
+                Ok(Ok(record)) => record,
+                Ok(Err(Damage::Unknown)) => return Err(corrupt(at, Damage::Unknown)),
+                Ok(Err(damage)) => return Ok((at, Some(damage))),
+                // It is never taken for a torn tail, because nothing shows what the disk holds there.
+                Err(error @ Error::Unreadable { .. }) => {
+                    at = window.head(at.offset)?.and_then(|head| self.skip_body(at, &head)).ok_or(error)?;
+                    continue;
+                }
+                Err(error) => return Err(error),
             };
             let bytes = record.stored_bytes;
             self.visit(at, &record)?;
@@ -325,16 +331,19 @@ impl Recovery<'_> {
     /// If the replay can do without the damaged record at `end`, returns the position after it.
     fn skip_damaged(&mut self, end: &End) -> Result<Option<Position>, Error> {
         let Some(segment) = &end.segment else { return Ok(None) };
-        let Some(head) = Window::new(segment, u64::MAX)?.head_of_damaged(end.at.offset, end.damage)? else {
-            return Ok(None);
-        };
+        let head = Window::new(segment, u64::MAX)?.head_of_damaged(end.at.offset, end.damage)?;
+        Ok(head.and_then(|head| self.skip_body(end.at, &head)))
+    }
+
+    /// As [`Recovery::skip_damaged`], for a record with this intact head.
+    fn skip_body(&mut self, at: Position, head: &VerifiedHead) -> Option<Position> {
         let has_values = head.head.kind.has_effects() || head.head.kind == RecordKind::Image;
-        if !(has_values && self.replay.skips_damaged(end.at)) {
-            return Ok(None);
+        if !(has_values && self.replay.skips_damaged(at)) {
+            return None;
         }
         self.last_is_mark = false;
         self.bytes += u64::from(head.record_bytes());
-        Ok(Some(end.at.after(head.record_bytes())))
+        Some(at.after(head.record_bytes()))
     }
 
     /// Truncates the torn tail and makes everything before it durable.

@@ -88,12 +88,13 @@ impl Segment {
     /// Opens the segment and verifies its header.
     pub(crate) fn open(disk: &dyn Disk, id: SegmentId) -> Result<Segment, Error> {
         let path = segment_path(id);
+        let start = Position { segment: id, offset: 0 };
         let file = disk.open(&path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Error::SegmentUnknown { id },
-            _ => Error::io("open", &path, error),
+            _ => Error::of_read("open", start, error),
         })?;
         let mut bytes = [0; HEADER_BYTES as usize];
-        file.read_at(0, &mut bytes, ReadMode::Wait).map_err(|error| Error::io("read", &path, error))?;
+        file.read_at(0, &mut bytes, ReadMode::Wait).map_err(|error| Error::of_read("read", start, error))?;
         let salt = header_salt(&bytes, id).map_err(|fault| match fault {
             HeaderFault::Damaged => Error::Corrupt { file: path.clone(), offset: 0, damage: Damage::Header },
             HeaderFault::Format(version) => Error::FormatUnknown { file: path.clone(), version },

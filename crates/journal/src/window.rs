@@ -16,6 +16,10 @@ use crate::segment::{Segment, segment_path};
 const WINDOW_BYTES: usize = 1 << 20;
 /// What a buffer may keep of an earlier, larger record. A replay needs the memory for the values of the next one.
 const SPARE_BYTES_MAX: usize = 4 << 20;
+/// A disk fails to read whole blocks of at least this size, because the kernel reads whole pages.
+const BLOCK_BYTES: u32 = 4096;
+/// A search gives up after this many unreadable blocks, because a disk can take seconds for each.
+const UNREADABLE_BLOCKS_MAX: usize = 64;
 const WORD: usize = ALIGN_BYTES as usize;
 const _: () = assert!(WORD <= KIND_AT, "the kind lies in a head's second word");
 const _: () = assert!(KIND_AT < 2 * WORD, "the kind lies in a head's second word");
@@ -70,12 +74,12 @@ impl<'a> Window<'a> {
     }
 
     /// Returns at least `bytes` bytes starting at `offset`, usually many more. Returns fewer only at the end of the
-    /// window.
+    /// window. `Unreadable` is about these `bytes`, never about later ones.
     pub(crate) fn from(&mut self, offset: u64, bytes: usize) -> Result<&[u8], Error> {
         let wanted = (self.end.saturating_sub(offset) as usize).min(bytes);
         let inside = self.start <= offset && offset + wanted as u64 <= self.start + self.filled as u64;
         if !inside {
-            self.fill(offset, wanted.max(WINDOW_BYTES))?;
+            self.fill(offset, wanted)?;
         }
         if self.filled == 0 {
             return Ok(&[]);
@@ -83,16 +87,38 @@ impl<'a> Window<'a> {
         Ok(&self.buffer[(offset - self.start) as usize..self.filled])
     }
 
-    fn fill(&mut self, offset: u64, bytes: usize) -> Result<(), Error> {
-        let bytes = (self.end.saturating_sub(offset) as usize).min(bytes);
+    fn fill(&mut self, offset: u64, wanted: usize) -> Result<(), Error> {
+        let bytes = (self.end.saturating_sub(offset) as usize).min(wanted.max(WINDOW_BYTES));
         if self.buffer.len() < bytes {
             self.buffer.reserve_exact(bytes - self.buffer.len());
             self.buffer.resize(bytes, 0);
         }
-        let read = self.segment.file.read_at(offset, &mut self.buffer[..bytes], ReadMode::Wait);
-        self.filled = read.map_err(|error| Error::io("read", &segment_path(self.segment.id), error))?;
-        self.start = offset;
+        // A failed read may have overwritten a part of the buffer.
+        (self.start, self.filled) = (offset, 0);
+        let read = match self.segment.file.read_at(offset, &mut self.buffer[..bytes], ReadMode::Wait) {
+            Err(error) if env::is_unreadable(&error) => self.read_by_blocks(bytes, wanted),
+            read => read,
+        };
+        let at = Position { segment: self.segment.id, offset: u32::try_from(offset).unwrap_or(u32::MAX) };
+        self.filled = read.map_err(|error| Error::of_read("read", at, error))?;
         Ok(())
+    }
+
+    /// Reads up to `bytes` into the buffer, and stops before an unreadable block. Fails if `wanted` reaches into that.
+    #[cold]
+    fn read_by_blocks(&mut self, bytes: usize, wanted: usize) -> std::io::Result<usize> {
+        let mut filled = 0;
+        while filled < bytes {
+            let offset = self.start + filled as u64;
+            let end = bytes.min(filled + (u64::from(BLOCK_BYTES) - offset % u64::from(BLOCK_BYTES)) as usize);
+            match self.segment.file.read_at(offset, &mut self.buffer[filled..end], ReadMode::Wait) {
+                Ok(0) => break,
+                Ok(read_bytes) => filled += read_bytes,
+                Err(_) if wanted <= filled => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(filled)
     }
 
     /// The memory of both buffers.
@@ -124,6 +150,32 @@ impl<'a> Window<'a> {
             }
         }
         Ok(SeekResult { record: None, bytes_end })
+    }
+
+    /// Where the next record starts after the one at `offset`, which has this damage. That record may be unreadable, too.
+    pub(crate) fn next_after_damaged(&mut self, offset: u32, damage: Damage) -> Result<Option<u32>, Error> {
+        if let Some(head) = self.readable_head(offset)?.filter(|_| damage != Damage::Short) {
+            return Ok(Some(offset + head.record_bytes()));
+        }
+        let mut from = offset + ALIGN_BYTES;
+        for _ in 0..UNREADABLE_BLOCKS_MAX {
+            match self.seek(from) {
+                Err(Error::Unreadable { at, .. }) if self.readable_head(at.offset)?.is_some() => {
+                    return Ok(Some(at.offset));
+                }
+                Err(Error::Unreadable { at, .. }) => from = (at.offset + 1).next_multiple_of(BLOCK_BYTES),
+                sought => return Ok(sought?.record),
+            }
+        }
+        Ok(None)
+    }
+
+    /// As [`Window::head`]; `None` if it is unreadable.
+    fn readable_head(&mut self, offset: u32) -> Result<Option<VerifiedHead>, Error> {
+        match self.head(offset) {
+            Err(Error::Unreadable { .. }) => Ok(None),
+            head => head,
+        }
     }
 
     /// Whether only zeros follow `from`.

@@ -155,8 +155,7 @@ impl Node {
     pub(crate) fn damage_of_checkpoint(&self, path: &str, file: &dyn File) -> Option<String> {
         let read = |offset, out: &mut [u8]| file.read_at(offset, out, ReadMode::Wait).map_err(Cause::Io);
         let verified = if is_key_file(path) { key_file::verify(file) } else { checkpoint::verify(read) };
-        let is_damage = |cause: &Cause| !matches!(cause, Cause::Io(error) if env::is_out_of_descriptors(error));
-        let damage = into_open_error(verified.err().filter(is_damage)?, path).to_string();
+        let damage = into_open_error(verified.err().filter(Cause::is_damage)?, path).to_string();
         if is_key_file(path) {
             self.note_damaged_key_file(path, &damage);
         } else {

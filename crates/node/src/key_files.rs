@@ -237,10 +237,12 @@ impl Node {
 
     fn verify_suspect_key_files(&self) {
         for path in self.key_store().take_suspects() {
-            match self.disk.open(&path) {
+            match self.disk.open(&path).map_err(keyspace::key_file::Cause::Io) {
                 Ok(file) => _ = self.verify_checkpoint(&path, &file),
-                Err(error) if env::is_out_of_descriptors(&error) => {}
-                Err(error) => self.note_damaged_key_file(&path, &format!("cannot open {path}: {error}")),
+                Err(cause) if cause.is_damage() => {
+                    self.note_damaged_key_file(&path, &format!("cannot open {path}: {cause}"));
+                }
+                Err(_) => {}
             }
         }
     }

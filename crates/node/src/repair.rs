@@ -5,7 +5,7 @@
 //!                                                      from memory, or from another replica at the same version
 //!                         ─► a batch of the log is restored in place ─► compaction removes a segment that is still damaged
 //! ```
-//! A value that has no good copy is *lost*: its commands fail, and its segment stays until the key is deleted or overwritten.
+//! A record that the disk cannot read counts as damaged, too. A value that has no good copy is *lost*: its commands fail, and its segment stays until the key is deleted or overwritten.
 //! Every round tries it again.
 //!
 //! Invariant: a repair journals no effect. So it changes no version, and no client or other replica can see it.

@@ -136,8 +136,8 @@ impl Node {
     fn quarantine_if_damaged(&self, id: BlobFileId, error: ReadError) -> io::Result<()> {
         match error {
             ReadError::Absent(_) | ReadError::WouldWait => Ok(()),
-            ReadError::Io(error) => Err(error),
-            ReadError::Damaged { .. } => {
+            ReadError::Io(error) if !(env::is_unreadable(&error) && self.has_other_members()) => Err(error),
+            ReadError::Io(_) | ReadError::Damaged { .. } => {
                 let Some(path) = self.blobs.store.quarantine(id)? else { return Ok(()) };
                 if self.blobs.store.is_member() {
                     tracing::error!(%error, path, "a blob file is damaged; fetching it from another member");

@@ -95,7 +95,7 @@ fn answer_locally(coordinator: &Coordinator, request: Request) -> io::Result<Vec
         Request::Read { id, first_block, block_count } => match read(store, id, first_block, block_count) {
             Ok(reply) => Ok(reply),
             Err(ReadError::Absent(_)) => Ok(Vec::new()),
-            Err(error) => Err(transfer::quarantine(store, error)),
+            Err(error) => Err(transfer::quarantine(store, id, error)),
         },
         Request::Hold { token, seconds } => {
             let until = Instant::now() + Duration::from_secs(seconds.min(HOLD_SECONDS_MAX));

@@ -21,6 +21,10 @@ impl RemoteBlobs for Placer {
         })
     }
 
+    fn has_other_members(&self) -> bool {
+        self.coordinator().is_ok_and(|coordinator| coordinator.node.has_other_members())
+    }
+
     fn has_listeners(&self) -> bool {
         self.leases.has_listeners.load(Ordering::Relaxed)
     }

@@ -347,10 +347,10 @@ pub(crate) async fn send_request(
     Ok((stream, reply))
 }
 
-/// Quarantines the file if the error is damage. Returns the error.
-pub(crate) fn quarantine(store: &Store, error: ReadError) -> io::Error {
-    if let ReadError::Damaged { id, .. } = &error
-        && let Ok(Some(path)) = store.quarantine(*id)
+/// Quarantines a file that another member has asked for, if the error is damage. Returns the error.
+pub(crate) fn quarantine(store: &Store, id: BlobFileId, error: ReadError) -> io::Error {
+    if error.is_damage(true)
+        && let Ok(Some(path)) = store.quarantine(id)
     {
         tracing::error!(%error, path, "a blob file is damaged; it will be restored from another member");
     }
@@ -364,7 +364,7 @@ async fn send_blob_file(store: &Store, stream: &mut Stream, blob_file: &BlobFile
             Err(ReadError::WouldWait) => block_in_place(|| blob_file.read_block(index, &mut block, ReadMode::Wait)),
             read => read,
         };
-        read.map_err(|error| block_in_place(|| quarantine(store, error)))?;
+        read.map_err(|error| block_in_place(|| quarantine(store, blob_file.id(), error)))?;
         send_part(stream, &block).await?;
     }
     send_end(stream, blob_file.crc64()).await

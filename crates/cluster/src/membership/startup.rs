@@ -198,8 +198,7 @@ impl Startup<'_> {
             Ok(node) => return Ok(node),
             Err(error) => error,
         };
-        if let Some(files) = MemberFiles::read(&self.data_dir).filter(|files| !files.is_sole_voter())
-            && retirement::is_damage(&error)
+        if let Some(files) = MemberFiles::read(&self.data_dir).filter(|files| files.retires_for(&error))
             && let Some(node) = self.replace(files.retirement(&error.to_string()))?
         {
             return Ok(node);

@@ -54,8 +54,7 @@ pub struct Replica {
 
 /// Marks a directory as retired if `error` is damage that other replicas can make up for. Returns whether it did.
 pub(super) fn retire_if_replaceable(dir: &Path, error: &(dyn std::error::Error + 'static)) -> bool {
-    retirement::is_damage(error)
-        && MemberFiles::read(dir).is_none_or(|files| !files.is_sole_voter())
+    MemberFiles::read(dir).map_or_else(|| retirement::is_damage(error), |files| files.retires_for(error))
         && std::fs::write(dir.join(RETIRED_PATH), error.to_string()).is_ok()
 }
 

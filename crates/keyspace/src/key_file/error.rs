@@ -51,6 +51,15 @@ impl From<Refusal> for Cause {
     }
 }
 
+impl Cause {
+    /// Whether the file is at fault. A lack of memory, descriptors or permissions says nothing about it.
+    pub fn is_damage(&self) -> bool {
+        let Cause::Io(error) = self else { return true };
+        // An error without a number is not the system's refusal of a call.
+        env::is_unreadable(error) || error.kind() == io::ErrorKind::NotFound || error.raw_os_error().is_none()
+    }
+}
+
 impl std::fmt::Display for Cause {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -69,7 +78,7 @@ impl FileError {
 
     /// Whether the read may succeed later.
     pub fn is_temporary(&self) -> bool {
-        self.would_block() || matches!(&self.cause, Cause::Io(error) if env::is_out_of_descriptors(error))
+        self.would_block() || matches!(&self.cause, Cause::Io(error) if env::is_out_of_resources(error))
     }
 }
 

@@ -139,7 +139,7 @@ fn is_damaged(store: &Store, id: BlobFileId, first: u64) -> bool {
         let mut blocks = first..file.block_count().min(first + BLOCKS_AT_ONCE);
         blocks.try_for_each(|index| file.read_block(index, &mut Vec::new(), ReadMode::Wait))
     });
-    read.is_err_and(|error| !matches!(error, ReadError::Io(error) if env::is_out_of_descriptors(&error)))
+    read.is_err_and(|error| !matches!(error, ReadError::Io(error) if env::is_out_of_resources(&error)))
 }
 
 /// The files of a version, or none if it does not exist.

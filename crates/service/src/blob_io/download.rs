@@ -160,11 +160,11 @@ impl BlobReader {
     /// This future is moved several times for each chunk, so the large futures of its slow paths are boxed.
     async fn read(&mut self) -> Result<(), ReadError> {
         match self.read_once().await {
-            Err(ReadError::Damaged { id, .. }) if self.store.is_member() => {
+            Err(error) if self.is_repairable(&error) => {
                 // While it was open here, it may have been replaced for another reader.
                 self.open = None;
                 match self.read_once().await {
-                    Err(error @ ReadError::Damaged { .. }) => Box::pin(self.replace(id, error)).await,
+                    Err(error) if self.is_repairable(&error) => Box::pin(self.replace(error)).await,
                     read => read,
                 }
             }
@@ -172,7 +172,13 @@ impl BlobReader {
         }
     }
 
-    async fn replace(&mut self, id: BlobFileId, error: ReadError) -> Result<(), ReadError> {
+    fn is_repairable(&self, error: &ReadError) -> bool {
+        self.store.is_member() && error.is_damage(self.remote.has_other_members())
+    }
+
+    /// Replaces the file with the next byte.
+    async fn replace(&mut self, error: ReadError) -> Result<(), ReadError> {
+        let (id, ..) = self.next_blob_file();
         let store = Arc::clone(&self.store);
         let aside = run_blocking(move || store.quarantine(id)).await?;
         // Without a name, it is nowhere else either.

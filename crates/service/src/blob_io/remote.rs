@@ -19,6 +19,9 @@ pub trait RemoteBlobs: Send + Sync {
     /// Whether this member may serve a blob request itself. It waits up to `patience` for a leader that answers.
     fn may_serve(&self, patience: Duration) -> BoxFuture<'_, bool>;
 
+    /// Whether this node is a member of a cluster that has others.
+    fn has_other_members(&self) -> bool;
+
     /// Whether the leader had clients that listen to bucket events at the last [`RemoteBlobs::may_serve`].
     fn has_listeners(&self) -> bool;
 

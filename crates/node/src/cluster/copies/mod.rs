@@ -252,6 +252,11 @@ impl Node {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.other_replicas().is_empty())
     }
 
+    /// Whether the cluster has other members, which can have copies of this node's blob files.
+    pub fn has_other_members(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| 1 < cluster.members.lock().list().len())
+    }
+
     /// Has the log continue in the active segment, and waits for that. A member keeps its last entry, and a follower's checkpoint
     /// begins there. So without writes, the segments from that entry on could never be removed.
     pub(crate) fn advance_log(&self) {

@@ -143,7 +143,7 @@ impl Node {
     fn read_copy(&self, wanted: &Spilled) -> Result<base::SharedBytes, NoCopy> {
         match fetch::read(&self.journal, wanted, ReadMode::Wait) {
             Ok(Some(image)) => Ok(image),
-            Err(ReadError::Journal(journal::Error::Corrupt { .. })) => Err(NoCopy::Damaged),
+            Err(ReadError::Journal(error)) if error.damaged_at().is_some() => Err(NoCopy::Damaged),
             // Compaction has moved it.
             _ => Err(NoCopy::Changed),
         }
