@@ -190,6 +190,26 @@ def test_the_body_of_a_presigned_archive_sets_no_acl_and_no_tags(server, version
     assert contents(server.client(), "box") == {"a": b"first", "entry": b""}
 
 
+@both_versions
+def test_the_signature_of_a_url_is_not_valid_in_a_header(server, version):
+    """There it would count as the request of someone who knows the secret, and would outlast the URL."""
+    url = presign(server, version, "GET", "/box/a")
+    query = dict(parse_qsl(urlsplit(url).query))
+    assert send(server, "GET", url).status == 200
+    if version == "s3":
+        url = url.split("?")[0]
+        headers = {"Authorization": f"AWS {KEY}:{query['Signature']}", "Date": query["Expires"]}
+    else:
+        url = without(url, "X-Amz-Signature")
+        fields = ", ".join(f"{name}={query[f'X-Amz-{name}']}" for name in ("Credential", "SignedHeaders", "Signature"))
+        headers = {
+            "Authorization": f"AWS4-HMAC-SHA256 {fields}",
+            "x-amz-date": query["X-Amz-Date"],
+            "x-amz-content-sha256": "UNSIGNED-PAYLOAD",
+        }
+    assert send(server, "GET", url, headers=headers).status == 403
+
+
 def test_the_server_itself_compares_version_2_signatures(server):
     """`s3s` would compare them in variable time. Its refusal does not have this message."""
     wrong = server.client(secret="wrong", config={"signature_version": "s3"})

@@ -117,6 +117,10 @@ pub fn prepare(parts: &mut Parts, query: &Query, signing: Signing) -> S3Result<(
             }
             ensure_covered(&parts.headers, query.get("X-Amz-SignedHeaders").unwrap_or_default())?;
         }
+        // The signature of a presigned URL is also valid in a header, where neither its expiry nor its limits would apply.
+        Signing::HeaderV4 if query.has("X-Amz-SignedHeaders") => {
+            return Err(s3_error!(AccessDenied, "the signature of a presigned URL must be in its query"));
+        }
         // `s3s` refuses a header that has no such list.
         Signing::HeaderV4 => {
             if let Some(signed) = signed_headers(&authorization) {
