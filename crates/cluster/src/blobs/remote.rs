@@ -86,10 +86,13 @@ impl Placer {
         let (copy, is_here) = run_blocking(move || store.begin_copy(source, id, summary)).await?;
         let others = layout.reachable().filter(|node| *node != me);
         let linked = call_each(&coordinator, others, &Request::Link { source, id }, read_numbers).results().await;
+        let has_all_replies = linked.iter().all(|(_, reply)| reply.is_ok());
         let linked = linked.into_iter().filter(|(_, reply)| reply.as_ref().is_ok_and(|reply| *reply == [1]));
         let mut holders: Vec<NodeId> = linked.map(|(node, _)| node).chain(is_here.then_some(me)).collect();
         if holders.is_empty() {
-            return Err(ReadError::Absent(source));
+            // A holder that must copy the bytes can be too slow, although it has the file.
+            let unreachable = || io::Error::from(io::ErrorKind::NotConnected).into();
+            return Err(if has_all_replies { ReadError::Absent(source) } else { unreachable() });
         }
         let has_quorum =
             |holders: &[NodeId]| layout.quorum() <= holders.iter().filter(|node| layout.is_up(**node)).count();
