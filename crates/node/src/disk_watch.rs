@@ -29,6 +29,15 @@ const IDLE_TURNS: u32 = 8;
 const RAISE_PROBES: u32 = 2;
 const CLEAR_PROBES: u32 = 4;
 
+/// The result of probing the disk.
+enum Probe {
+    /// New files can be written, and the reserve is complete.
+    Writable,
+    /// Free space proves nothing now.
+    ReserveIsLent,
+    Refused(WriteFault),
+}
+
 /// The state of a replica's disk watch.
 #[derive(Default)]
 pub(crate) struct DiskWatch {
@@ -73,10 +82,15 @@ impl DiskWatch {
             cluster.syncer.wake();
         }
         self.free_reserve_for_stalled_records(node);
-        let (refusal, probed) = (node.journal.refusal(), node.probe_disk(self.reported));
-        if self.released.is_none() && probed.is_none() {
-            node.journal.distrust_allocation(false);
-        }
+        let refusal = node.journal.refusal();
+        let probed = match node.probe_disk() {
+            Probe::Writable => {
+                node.journal.distrust_allocation(false);
+                None
+            }
+            Probe::ReserveIsLent => self.reported,
+            Probe::Refused(fault) => Some(fault),
+        };
         let lacks_room = node.watch_merge_room();
         let fault = refusal.or(probed).or(lacks_room.then_some(WriteFault::Space));
         self.differing_count = if fault == self.reported { 0 } else { self.differing_count + 1 };
@@ -113,8 +127,8 @@ impl Node {
         lacks_room
     }
 
-    /// What prevents new files now. While the reserve is lent, free space proves nothing, so the answer is `previous`.
-    fn probe_disk(&self, previous: Option<WriteFault>) -> Option<WriteFault> {
+    /// Finds out whether new files can be written now.
+    fn probe_disk(&self) -> Probe {
         let probe = || {
             self.disk.probe(journal::JOURNAL_DIR)?;
             self.disk.probe("")?;
@@ -124,9 +138,9 @@ impl Node {
             self.disk_reserve.fill()
         };
         match probe() {
-            Ok(true) => None,
-            Ok(false) => previous,
-            Err(error) => Some(WriteFault::of_allocation(&*self.disk, &error)),
+            Ok(true) => Probe::Writable,
+            Ok(false) => Probe::ReserveIsLent,
+            Err(error) => Probe::Refused(WriteFault::of_allocation(&*self.disk, &error)),
         }
     }
 
