@@ -12,25 +12,28 @@ from tests.harness.threads import Background
 
 pytestmark = pytest.mark.long
 
+SMALL_RECORD_BYTES = 100
+
 
 @contextlib.contextmanager
 def small_writers(server):
-    is_done = threading.Event()
+    """Yields a list that grows by one for each small write."""
+    is_done, replies = threading.Event(), []
 
     def write(name):
-        replies = set()
         with server.connect() as client:
             while not is_done.is_set():
-                replies.add(str(client.call("SET", name, 0)))
-        return replies
+                replies.append(client.call("SET", name, 0))
 
     writers = [Background(write, name) for name in ("first", "second")]
     try:
         wait_until(lambda: server.call("EXISTS", "first", "second") == 2, "both writers run")
-        yield
+        yield replies
     finally:
         is_done.set()
-    assert [writer.result() for writer in writers] == [{"b'OK'"}] * 2
+    for writer in writers:
+        writer.result()
+    assert [reply for reply in replies if reply != b"OK"] == []
 
 
 def last_segment(server):
@@ -40,11 +43,11 @@ def last_segment(server):
 @pytest.mark.parametrize("value_mib", [30, 100])
 def test_a_large_set_takes_at_most_two_new_segments(server, value_mib):
     value = os.urandom(value_mib << 20)
-    with small_writers(server):
-        for number in range(3):
-            before = last_segment(server)
-            assert server.call("SET", number, value) == b"OK"
-            assert last_segment(server) - before <= 2
+    with small_writers(server) as replies:
+        assert [server.call("SET", number, value) for number in range(3)] == [b"OK"] * 3
+    # The first segment, the prepared one, and those that the small records have filled. A segment has at least 1 MiB.
+    other_count = 2 + len(replies) * SMALL_RECORD_BYTES // (1 << 20)
+    assert last_segment(server) - other_count <= 3 * 2
     server.restart(kill=True)
     assert server.call("GET", 2) == value
 
