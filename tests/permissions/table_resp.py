@@ -157,7 +157,7 @@ TABLE = {
         EVAL_RO "return redis.call('get', 'str')" 0; EVALSHA $sha 0; EVALSHA_RO $sha 0; FCALL get 0; FCALL_RO get 0
         QREPEAT queue; AMQP|RECOVER queue; HUSTDB|SENT log r 1; BLOB|CHECK files a; !BLOB|PART files b $upload 1 x
         BLOB|ACCESSED files a GET; BLOB|EXPIRE files ''
-        AMQP|DECLARE amqp:topology queue; AMQP|UNDECLARE amqp:topology queue
+        AMQP|DECLARE amqp:topology queue; AMQP|UNDECLARE amqp:topology queue; AMQP|DELETE amqp:topology queue
         ACCESSKEY|GET KEY; ACCESSKEY|LIST; ACCESSKEY|PURGE
         ACL|DRYRUN reader get str; ACL|GETUSER admin; ACL|LIST; ACL|LOAD; ACL|LOG; ACL|SAVE; ACL|USERS
         BACKUP $home/backups; !BGREWRITEAOF; !BGSAVE; !SAVE; !SHUTDOWN ABORT; MONITOR; REPLICAOF NO ONE; SLAVEOF NO ONE

@@ -129,7 +129,7 @@ impl Changes<'_> {
         let queue = if queue == rows::KEY { queue.into() } else { self.vhost.key(queue) };
         let count = rows.len().div_ceil(ROWS_MAX);
         for (index, part) in rows.chunks(ROWS_MAX).enumerate() {
-            let verb: &[u8] = if adds { b"DECLARE" } else { b"UNDECLARE" };
+            let verb: &[u8] = if adds { b"DECLARE" } else { b"DELETE" };
             let mut args: Vec<&[u8]> =
                 vec![b"AMQP", verb, rows::KEY, if index + 1 == count { &queue } else { rows::KEY }];
             let fields: Vec<_> = part.iter().map(|(field, _)| self.vhost.key(field)).collect();

@@ -102,6 +102,17 @@ pub static COMMANDS: &[Spec] = &[Spec {
             ..SUBCOMMAND
         },
         Spec {
+            name: "delete",
+            since: "larder 0.5",
+            touches: Touches::keys(&[KeyUse::RW_UPDATE]),
+            keys: Keys::Range { first: 2, last: 3, step: 1 },
+            complexity: "O(N) for N fields",
+            summary: "Deletes a queue with its messages, its mark and fields of the AMQP topology. For no queue, repeat the first key.",
+            syntax: "key queue [field [field ...]]",
+            handler: topology::delete,
+            ..SUBCOMMAND
+        },
+        Spec {
             name: "held",
             touches: Touches::keys(&[KeyUse::RO_ACCESS]),
             arity: Arity::Exactly(5),
@@ -200,7 +211,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             touches: Touches::keys(&[KeyUse::RW_UPDATE]),
             keys: Keys::Range { first: 2, last: 3, step: 1 },
             complexity: "O(N) for N fields",
-            summary: "Removes fields of the AMQP topology and the mark of a declared queue. With fields, it also deletes the queue. For no queue, repeat the first key.",
+            summary: "Removes fields of the AMQP topology and the mark of a declared queue. For no queue, repeat the first key.",
             syntax: "key queue [field [field ...]]",
             handler: topology::undeclare,
             ..SUBCOMMAND

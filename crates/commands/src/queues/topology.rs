@@ -124,10 +124,8 @@ pub(super) fn declare(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-/// AMQP UNDECLARE amqp:topology queue [field ...]
-///
-/// With fields, it also deletes the messages. If another command did that and failed, the next queue of this name would have them.
-pub(super) fn undeclare(call: &mut Call<'_>) -> Result<Flow, Error> {
+/// Removes the fields and the mark that a command names. Returns its queue, if any.
+fn remove_declaration<'c>(call: &mut Call<'c>) -> Result<Option<&'c [u8]>, Error> {
     let queue = prepare_change(call)?;
     let mut fields: Vec<&[u8]> = (4..call.arg_count()).map(|at| call.arg(at)).collect();
     let topology = call.tx.topology()?;
@@ -139,8 +137,24 @@ pub(super) fn undeclare(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     if let Some(queue) = queue {
         call.tx.set_declared(queue, false);
+    }
+    Ok(queue)
+}
+
+/// AMQP UNDECLARE amqp:topology queue [field ...]
+pub(super) fn undeclare(call: &mut Call<'_>) -> Result<Flow, Error> {
+    remove_declaration(call)?;
+    call.reply.ok();
+    Ok(Flow::Done)
+}
+
+/// AMQP DELETE amqp:topology queue [field ...]
+///
+/// If another command deleted the messages and failed, the next queue of this name would have them.
+pub(super) fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
+    if let Some(queue) = remove_declaration(call)? {
         let is_queue = call.tx.peek(queue).is_some_and(|found| call.tx.entry(found).kind() == Kind::Queue);
-        if 4 < call.arg_count() && is_queue && call.tx.delete(queue) {
+        if is_queue && call.tx.delete(queue) {
             call.notify(Event::Generic, "del", queue);
         }
     }

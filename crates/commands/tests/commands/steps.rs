@@ -28,7 +28,7 @@ pub const TEMPLATES: &[(&str, &str)] = &[
         "PUBLISH field value queue ADD 0|PUBLISH field value queue ADD 1 queue ADD 0|TAKE field 0 1000 queue 1 queue -1|\
          TAKE field 1 1000 queue 1|CUT queue 1 5|RECOVER queue|RECOVER queue 1|HOLD queue field job|\
          DECLARE topology queue queue_row value|UNDECLARE topology queue queue_row|\
-         PUBLISH field value queue TRY 0|\
+         PUBLISH field value queue TRY 0|DELETE topology queue queue_row|\
          COMMIT messages queue DONE job queue ADD 0 queue ADD 1",
     ),
     ("append", "key value"),
