@@ -5,17 +5,20 @@
 //! | [`Reservation`] | a buffer of a connection | the user with the most memory loses a request or a connection |
 //! | [`Charge`] | a [`Part`] that outlives connections | additions are refused |
 //!
-//! Before a request is refused, values spill to make room for it (`room.rs`).
+//! Before a request is refused, values spill to make room for it (`room.rs`). What no limit may refuse, such as the reply to a
+//! write, must still fit into the process (`process.rs`).
 //!
 //! Deliberately not here: the values of the limits (`service::memory`), and keys and values (`node`).
 
 mod parts;
 mod pool;
+mod process;
 mod room;
 mod work;
 
 pub use parts::{Charge, Part};
 pub use pool::{Holder, NO_MEMORY, Pool, Reservation, UNCOUNTED_BYTES_MAX};
+pub use process::{Growth, UNMEASURED_BYTES_MAX, has_room, has_room_to_grow, on_large_allocation};
 pub use room::{ClaimScope, Shortage, claim_pages, make_room, on_shortage, set_reachable_bytes};
 pub use work::{expect_work, on_long_work};
 

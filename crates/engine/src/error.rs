@@ -113,6 +113,7 @@ impl From<Stop> for Error {
             Stop::WrongType => Error::WrongType,
             Stop::Spilled => Error::Spilled,
             Stop::Unreadable => Error::Unreadable,
+            Stop::NoMemory => crate::room::EXHAUSTED,
         }
     }
 }

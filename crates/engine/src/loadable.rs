@@ -6,24 +6,22 @@
 
 use crate::call::{Call, Flow};
 use crate::elements::{self, Elements};
-use crate::error::{Error, Limit};
+use crate::error::Error;
 use crate::host::Host;
 use crate::nested::Origin;
-use crate::room::{ELEMENT_NS, UNCHECKED_BYTES_MAX};
+use crate::room::{ELEMENT_NS, EXHAUSTED, UNCHECKED_BYTES_MAX};
 use crate::spec::{Flags, Group, Scope, Spec};
+use budget::Growth;
 use values::pages::catch_unreadable;
 
 /// A result is held as elements, as an image or an effect, in the record, and in the reply or the new value.
 const COPY_COUNT: u64 = 4;
 /// Pages can be evicted as fast as they are read. After this many attempts, a command reads the rest under its locks.
 const READ_AHEAD_ATTEMPTS_MAX: u8 = 16;
+/// A write with at most this many arguments names too few pages to exhaust the memory.
+const FEW_ARGS_MAX: usize = 64;
 /// The keys of a command with more may leave memory again before its handler looks them up.
 pub const KEPT_KEYS_MAX: usize = 64;
-
-const TOO_LARGE: Error = Error::at(
-    Limit::Memory,
-    "OOM the result of the command is larger than the process has memory for; use a scan or smaller ranges",
-);
 
 /// The methods for strings read their own pages, and so do the commands of a transaction or a script.
 #[inline(always)]
@@ -43,11 +41,15 @@ pub enum SetOperation {
 }
 
 impl<'c> Call<'c> {
-    /// The limit for a result that is made of paged elements.
+    /// The limit for a result. It can be used while a value is borrowed.
     #[inline]
     pub fn result_limit(&self) -> ResultLimit<'c> {
         let host = (self.mode.checks().memory && self.tx.has_pages()).then_some(self.host);
-        ResultLimit { host, checked_bytes: UNCHECKED_BYTES_MAX }
+        ResultLimit {
+            host,
+            checked_bytes: UNCHECKED_BYTES_MAX,
+            growth: self.mode.checks().process.then(Growth::default),
+        }
     }
 
     /// Calls the handler, once the keys and the pages that its row names are read.
@@ -110,6 +112,9 @@ impl<'c> Call<'c> {
     #[cold]
     fn handle_paged(&mut self, spec: &Spec, origin: Origin) -> Result<Flow, Error> {
         let _scope = budget::ClaimScope::begin(spec.flags.has(Flags::READONLY));
+        if spec.flags.has(Flags::WRITE) && FEW_ARGS_MAX < self.args.count() {
+            self.make_room_for_changed_pages(spec);
+        }
         if origin == Origin::Client && spec.elements != Elements::Unknown {
             self.await_pages(spec)?;
         }
@@ -129,6 +134,19 @@ impl<'c> Call<'c> {
             self.tx.release_savepoints();
         }
         outcome.unwrap_or(Err(Error::Unreadable))
+    }
+
+    /// A savepoint keeps the resident pages that a write changes, beside the changed ones. If both may not fit, few pages stay resident.
+    fn make_room_for_changed_pages(&mut self, spec: &Spec) {
+        let (tx, count, mut named_bytes) = (&self.tx, self.args.count(), 0);
+        spec.keys.each_name(&self.args, |key| {
+            let bytes = tx.paged_bytes(key, count) + count * values::pages::PAGE_BYTES_MAX as usize;
+            named_bytes += bytes.min(tx.paged_bytes(key, usize::MAX));
+        });
+        let added_bytes = named_bytes.min(tx.keyspace().headroom.bytes());
+        if !budget::has_room(added_bytes + named_bytes.min(tx.page_bytes() + added_bytes)) {
+            self.tx.give_up_pages();
+        }
     }
 
     /// Stops the command until the pages that its row names are read.
@@ -189,7 +207,7 @@ impl<'c> Call<'c> {
     /// It may not; the text says why.
     pub fn ensure_holdable(&self, bytes: usize) -> Result<(), Error> {
         let host = self.mode.checks().memory.then_some(self.host);
-        ResultLimit { host, checked_bytes: UNCHECKED_BYTES_MAX }.ensure(bytes)
+        ResultLimit { host, ..self.result_limit() }.ensure(bytes)
     }
 
     /// Announces the work of combining the sets or sorted sets at `keys`.
@@ -207,22 +225,37 @@ impl<'c> Call<'c> {
 /// Checks the size of a result, also while it grows.
 #[derive(Clone, Copy)]
 pub struct ResultLimit<'h> {
-    /// `None` if there is no limit.
+    /// `None` if there is no limit for paged elements.
     host: Option<&'h dyn Host>,
     checked_bytes: usize,
+    /// `None` if the memory of the process is not checked.
+    growth: Option<Growth>,
 }
 
 impl ResultLimit<'_> {
-    /// Whether the command may hold a result of `bytes`. If that exceeds the spare memory, other values spill.
+    /// See [`Call::ensure_memory`].
+    #[inline]
+    pub fn ensure_memory(&self, bytes: usize) -> Result<(), Error> {
+        if self.growth.is_none() || budget::has_room(bytes) { Ok(()) } else { Err(EXHAUSTED) }
+    }
+
+    /// As [`Call::ensure_memory`], for something that grows to `bytes` in all.
+    #[inline]
+    pub fn ensure_growth(&mut self, bytes: usize) -> Result<(), Error> {
+        if self.growth.as_mut().is_none_or(|growth| growth.allows(bytes)) { Ok(()) } else { Err(EXHAUSTED) }
+    }
+
+    /// Whether the command may hold a result of `bytes`. If it has paged elements and exceeds the spare memory, other values spill.
     ///
     /// # Errors
     /// It may not; the text says why.
     #[inline]
     pub fn ensure(&mut self, bytes: usize) -> Result<(), Error> {
+        self.ensure_growth(bytes)?;
         let Some(host) = self.host.filter(|_| self.checked_bytes < bytes) else { return Ok(()) };
         let held_bytes = bytes as u64 * COPY_COUNT;
         if host.spare_memory_bytes() < held_bytes && !budget::claim_pages(held_bytes as usize) {
-            return Err(TOO_LARGE);
+            return Err(EXHAUSTED);
         }
         self.checked_bytes = bytes + UNCHECKED_BYTES_MAX / 4;
         Ok(())

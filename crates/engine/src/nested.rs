@@ -129,6 +129,9 @@ impl<'c> Call<'c> {
         self.tx.make_room();
         let is_read = spec.flags.has(Flags::READONLY);
         self.reply.begin_nested(is_read && self.mode.checks().memory);
+        if self.is_undoable() {
+            self.draft_reply();
+        }
         self.tx.set_db(self.session.db);
         self.tx.set_no_touch(self.session.no_touch);
         // A move probes its target with a read, but a missing target is no miss.

@@ -95,10 +95,11 @@ impl Call<'_> {
     /// # Errors
     /// It may not; the text says why.
     pub fn ensure_room(&self, more_bytes: usize) -> Result<(), Error> {
-        self.ensure_room_for(Claim::Batch, more_bytes)
+        self.ensure_room_for(Claim::Batch, more_bytes)?;
+        self.ensure_memory(more_bytes)
     }
 
-    /// As [`Call::ensure_room`], with another right to the reserve of a full disk.
+    /// As [`Call::ensure_room`], with another right to the reserve of a full disk. The caller checks the memory.
     ///
     /// # Errors
     /// As [`Call::ensure_room`].

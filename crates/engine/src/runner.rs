@@ -53,18 +53,20 @@ pub struct Checks {
     pub disk: bool,
     /// The quotas of databases.
     pub quota: bool,
-    /// The memory for the undo log.
-    pub undo: bool,
+    /// The memory of the process: for the undo log, the record, the reply to a write, and copies of values.
+    pub process: bool,
 }
 
 impl Mode {
     #[inline(always)]
     pub(crate) fn checks(self) -> Checks {
         match self {
-            Mode::Client => Checks { is_turned_away: true, memory: true, disk: true, quota: true, undo: true },
-            Mode::Prepared => Checks { is_turned_away: true, memory: false, disk: false, quota: false, undo: false },
-            Mode::Replicated => Checks { is_turned_away: false, memory: true, disk: false, quota: false, undo: false },
-            Mode::OnCopies => Checks { is_turned_away: false, memory: true, disk: false, quota: true, undo: true },
+            Mode::Client => Checks { is_turned_away: true, memory: true, disk: true, quota: true, process: true },
+            Mode::Prepared => Checks { is_turned_away: true, memory: false, disk: false, quota: false, process: false },
+            Mode::Replicated => {
+                Checks { is_turned_away: false, memory: true, disk: false, quota: false, process: false }
+            }
+            Mode::OnCopies => Checks { is_turned_away: false, memory: true, disk: false, quota: true, process: true },
         }
     }
 }
@@ -245,6 +247,7 @@ impl<'e> Runner<'e> {
     /// Lets no limit refuse the following steps, because the other shards apply theirs in any case.
     pub fn decide(&mut self) {
         (self.call.mode, self.call.refuse_growth) = (Mode::Prepared, None);
+        self.call.tx.limit_reads(None);
     }
 
     /// Journals the changes. With `counts_lookups`, its hits and misses go to the statistics.
@@ -280,6 +283,7 @@ impl Call<'_> {
     #[inline(always)]
     pub fn follow_session(&mut self) {
         self.tx.set_origin(self.session.id);
+        self.tx.limit_reads(self.mode.checks().process.then_some(budget::has_room));
         if (self.session.imports || self.session.is_primary) && self.tx.keeps_expired() {
             self.tx.see_expired();
         }

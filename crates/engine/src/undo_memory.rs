@@ -1,4 +1,4 @@
-//! Aborts a transaction whose undo log would exhaust the memory of the process (ADR 0064).
+//! Aborts a transaction whose undo log or record would exhaust the memory of the process (ADR 0064).
 //!
 //! The log is checked before each write, and before each large change of a write. After the last one, a commit frees it as soon as an
 //! abort would. `FLUSHDB` is checked outside a transaction, too, because it copies the queues that it keeps.
@@ -31,7 +31,7 @@ impl Call<'_> {
     /// # Errors
     /// The process lacks them. A transaction aborts.
     pub fn ensure_flush_memory(&mut self, bytes: usize) -> Result<(), Error> {
-        if bytes <= UNCHECKED_BYTES_MAX || !self.mode.checks().undo || self.host.has_room_for_undo(bytes, 0) {
+        if bytes <= UNCHECKED_BYTES_MAX || !self.mode.checks().process || self.host.has_room_for_undo(bytes, 0) {
             return Ok(());
         }
         let Some(undo) = self.undo() else { return Err(NO_MEMORY_TO_FLUSH) };
@@ -48,7 +48,7 @@ impl Call<'_> {
         &mut self,
         run: impl FnOnce(&mut Self) -> Result<Flow, Error>,
     ) -> Result<Flow, Error> {
-        if self.is_undoable() && self.mode.checks().undo {
+        if self.is_undoable() && self.mode.checks().process {
             self.tx.limit_undo(self.host);
         }
         let outcome = run(self);
@@ -66,20 +66,23 @@ impl Call<'_> {
     #[inline(never)]
     pub(crate) fn ensure_undo_fits(&mut self, changed_bytes: usize) -> Result<(), Error> {
         let (undo_bytes, host) = (self.tx.undo_bytes(), self.host);
-        if undo_bytes <= UNCHECKED_BYTES_MAX || !self.mode.checks().undo {
+        let bytes = undo_bytes + changed_bytes;
+        if bytes <= budget::UNMEASURED_BYTES_MAX || !self.mode.checks().process {
             return Ok(());
         }
-        let bytes = undo_bytes + changed_bytes;
         let Some(undo) = self.undo().filter(|undo| STEP_BYTES <= undo.checked_bytes.abs_diff(bytes)) else {
             return Ok(());
         };
         undo.checked_bytes = bytes;
         // The buffer of the changes doubles when it is full. Those of the log grow in smaller steps.
-        if host.has_room_for_undo(0, changed_bytes + undo_bytes / 4) {
+        let fits_log = undo_bytes <= UNCHECKED_BYTES_MAX || host.has_room_for_undo(0, changed_bytes + undo_bytes / 4);
+        // The commit frees the log before it copies the changes.
+        let (copied_bytes, capacity_bytes) = self.tx.commit_memory(2 * STEP_BYTES);
+        if fits_log && budget::has_room_to_grow(copied_bytes.saturating_sub(undo_bytes) + STEP_BYTES, capacity_bytes) {
             return Ok(());
         }
         // Otherwise a reply above `client-output-buffer-limit` would let the transaction go on without this write.
-        undo.cause = Some(NO_MEMORY);
+        self.undo().expect("it was found above").cause = Some(NO_MEMORY);
         Err(NO_MEMORY)
     }
 }

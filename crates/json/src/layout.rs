@@ -24,14 +24,22 @@ impl Layout<'_> {
         if *self == Layout::default() {
             return Ok(Cow::Borrowed(text));
         }
-        let mut bytes = 0usize;
-        self.each_part(text, |part, count| bytes = bytes.saturating_add(part.len() * count));
+        let bytes = self.printed_bytes(text);
         if RESULT_BYTES_MAX < bytes {
             return Err(Error::TooCostly);
         }
         let mut out = Vec::with_capacity(bytes);
         self.each_part(text, |part, count| out.extend(part.iter().cycle().take(part.len() * count)));
         Ok(Cow::Owned(out))
+    }
+
+    /// The memory that [`Layout::print`] needs for a text.
+    pub fn printed_bytes(&self, text: &[u8]) -> usize {
+        let mut bytes = 0usize;
+        if *self != Layout::default() {
+            self.each_part(text, |part, count| bytes = bytes.saturating_add(part.len() * count));
+        }
+        bytes
     }
 
     /// Calls `put` with each part of the result, and how often it is repeated.

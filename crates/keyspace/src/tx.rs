@@ -191,6 +191,8 @@ pub struct Tx<'a> {
     is_undoable: bool,
     /// See [`Tx::limit_undo`].
     undo_memory: Option<&'a dyn UndoMemory>,
+    /// See [`Tx::limit_reads`].
+    has_room: Option<fn(usize) -> bool>,
     /// See [`Tx::measure_growth`].
     pub(crate) counted_dbs: u16,
     /// See [`Tx::taken_count`].
@@ -211,6 +213,8 @@ struct Rare {
     /// The values that were read under the locks, oldest first, and their size.
     read: Vec<Spilled>,
     read_bytes: usize,
+    /// The memory that reads have taken since the process was last measured.
+    unmeasured_bytes: usize,
     /// Events and messages for the listener.
     notices: Vec<Notice>,
     /// Changed keys on which commands are blocked.
@@ -351,6 +355,7 @@ impl<'a> Tx<'a> {
             flushes: false,
             is_undoable: false,
             undo_memory: None,
+            has_room: None,
             counted_dbs: 0,
             taken_count: 0,
             origin: 0,
@@ -571,6 +576,8 @@ impl<'a> Tx<'a> {
             self.rare().missing.push(wanted);
             return Err(Stop::Spilled);
         }
+        // The value is decoded from a copy of its record.
+        self.ensure_room_to_read(2 * wanted.record_bytes)?;
         let image = if self.has_changes() && !self.is_undoable {
             fetch::read_or_stop(self.journal, &wanted)
         } else {

@@ -85,7 +85,7 @@ impl Node {
                     is_readable = wanted.iter().all(|wanted| self.fetch_waiting_here(wanted));
                     continue;
                 }
-                Err(Stop::WrongType | Stop::Unreadable) => {
+                Err(Stop::WrongType | Stop::Unreadable | Stop::NoMemory) => {
                     tx.queue_keep_dead(&job.queue, job.number, &job.target, "its body cannot be read");
                 }
             }

@@ -69,6 +69,7 @@ pub mod node;
 pub mod open;
 mod paging;
 mod pool;
+pub mod process_memory;
 mod recent_segments;
 pub mod repair;
 mod replayer;

@@ -103,6 +103,25 @@ pub(crate) fn has_room_for_undo(server: &Server, bytes: u64, capacity_bytes: u64
     has_room
 }
 
+/// See [`budget::has_room_to_grow`].
+fn has_room_to_grow(server: &Server, bytes: u64, capacity_bytes: u64) -> bool {
+    let shortage = || node::process_memory::missing_bytes(bytes);
+    let has_room = node::process_memory::can_map(bytes.saturating_add(capacity_bytes))
+        && match shortage() {
+            0 => true,
+            missing_bytes if data_bytes(server) < missing_bytes => false,
+            _ => {
+                budget::make_room(&|| shortage() as usize);
+                shortage() == 0
+            }
+        };
+    if !has_room {
+        // A handler notices a refused reply only at its end, and must not keep the pages that it reads until then.
+        server.shards().local_nodes(&server.node).iter().for_each(|node| node.keyspace.headroom.use_up());
+    }
+    has_room
+}
+
 /// The uses of the process's anonymous memory. The last one is the remainder.
 pub fn parts(server: &Server) -> Vec<Usage> {
     let usage = |name, bytes, bytes_max: u64, refused_count| Usage {
@@ -287,6 +306,10 @@ pub async fn follow_data(server: Arc<Server>, release_free_memory: fn(bool)) {
         if let Some(server) = weak.upgrade() {
             make_room(&server, shortage, release_free_memory);
         }
+    });
+    let weak = Arc::downgrade(&server);
+    budget::on_large_allocation(move |bytes, capacity_bytes| {
+        weak.upgrade().is_none_or(|server| has_room_to_grow(&server, bytes as u64, capacity_bytes as u64))
     });
     let (pool, mut within_limit_at, mut reported) = (server.clients.memory(), Instant::now(), [0; 3]);
     let (mut uncounted_min, mut releases_count) = (u64::MAX, 0u8);

@@ -11,6 +11,8 @@ pub enum Stop {
     Spilled,
     /// The value is spilled and cannot be read back. Nothing was changed, or the changes can be undone.
     Unreadable,
+    /// The process has no memory to read the value. Nothing was changed, or the changes can be undone.
+    NoMemory,
 }
 
 /// Why a spilled value could not be read.

@@ -92,6 +92,11 @@ impl Headroom {
         self.bytes.fetch_sub(bytes as isize, Relaxed);
     }
 
+    /// Leaves nothing until the next renewal.
+    pub fn use_up(&self) {
+        self.bytes.fetch_min(0, Relaxed);
+    }
+
     /// Counts memory that was freed.
     pub fn give(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as isize, Relaxed);

@@ -150,6 +150,28 @@ impl<'a> Reply<'a> {
         };
     }
 
+    /// Lets strings be left out from now on if they would exhaust the process. The caller must check [`Reply::is_refused`] before it
+    /// makes a change that cannot be undone.
+    #[inline]
+    pub fn begin_draft(&mut self) {
+        if self.refusable == Refusable::Never {
+            self.refusable = Refusable::WhenExhausted;
+        }
+    }
+
+    /// Undoes [`Reply::begin_draft`].
+    #[inline]
+    pub fn end_draft(&mut self) {
+        if self.refusable == Refusable::WhenExhausted {
+            self.refusable = Refusable::Never;
+        }
+    }
+
+    /// How often a reply is in memory before it is sent. A protocol other than RESP copies it.
+    pub fn copy_count(&self) -> usize {
+        1 + self.memory.as_ref().map_or(0, |memory| memory.copy_count)
+    }
+
     /// Ends the reply to a nested command.
     #[inline]
     pub fn end_nested(&mut self, is_write: bool) {
@@ -205,10 +227,14 @@ impl<'a> Reply<'a> {
         self.reserve(bytes, bytes, 0)
     }
 
-    /// As [`Reply::raw`], for the result of a script. It may be refused unless a write has run; see [`Reply::limited`].
+    /// As [`Reply::raw`], for the result of a script. It may be refused unless a write has run; see [`Reply::limited`]. With
+    /// `is_draft`, it may be even then; see [`Reply::begin_draft`].
     #[inline]
-    pub fn script_result(&mut self, replies: &[u8]) {
+    pub fn script_result(&mut self, replies: &[u8], is_draft: bool) {
         self.begin_nested(!self.has_written);
+        if is_draft {
+            self.begin_draft();
+        }
         if self.out.len() + replies.len() <= budget::UNCOUNTED_BYTES_MAX
             || self.reserve(replies.len(), replies.len(), 0)
         {
@@ -221,8 +247,13 @@ impl<'a> Reply<'a> {
         let Some(memory) = &mut self.memory else { return true };
         let output_bytes = self.out.len() + self.apart.as_ref().map_or(0, |apart| apart.bytes) + bytes;
         self.is_refused = self.is_refused
-            || (self.refusable != Refusable::Never && !self.is_for_script && !memory.allows_output(output_bytes))
+            || (self.refusable.is_limited() && !self.is_for_script && !memory.allows_output(output_bytes))
+            || !memory.enlarge(self.out, copied_bytes, self.refusable)
             || !memory.cover(self.out.len() + copied_bytes, outside_bytes, self.refusable);
+        if self.is_refused {
+            // Headers are still written, and must not double the buffer.
+            memory.enlarge(self.out, 0, Refusable::Never);
+        }
         !self.is_refused
     }
 
@@ -495,7 +526,8 @@ impl<'a> Reply<'a> {
         self.header_since(mark, |reply| reply.set(count));
     }
 
-    fn header_since(&mut self, mark: Mark, header: impl FnOnce(&mut Self)) {
+    /// Inserts what `header` writes before everything since `mark`. Costs the same as `array_since`.
+    pub fn header_since(&mut self, mark: Mark, header: impl FnOnce(&mut Self)) {
         assert!(mark.0 <= self.out.len(), "a mark stays valid while replies are only added");
         let is_before_all = |apart: &Apart| apart.parts.last().is_none_or(|(at, _)| *at <= mark.0);
         assert!(self.apart.as_ref().is_none_or(|apart| is_before_all(apart)), "what is kept apart keeps its place");

@@ -2,20 +2,35 @@
 //!
 //! Deliberately not here: what a refused command replies (`engine::run`).
 //!
-//! Invariant: only the reply to a read is refused. That of a write is counted, because the write has happened.
+//! Invariant: `maxmemory-clients` refuses only the reply to a read. That of a write is counted. It is refused only if it would exhaust the
+//! process, and only while the write has not happened or can be undone.
 
 use budget::{Pool, Reservation};
 
 /// When a reply may be refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusable {
-    /// It is the reply to a write.
+    /// It is the reply to a write that has happened.
     Never,
+    /// It is the reply to a write that has not happened, or can be undone. It is refused only if it would exhaust the process.
+    WhenExhausted,
     /// It is the reply to a read.
     WhenFull,
     /// A read follows a write in one transaction. It is refused only if it exceeds the limit by itself.
     WhenTooLarge,
 }
+
+impl Refusable {
+    /// Whether the limits of connections refuse it.
+    pub(crate) fn is_limited(self) -> bool {
+        matches!(self, Refusable::WhenFull | Refusable::WhenTooLarge)
+    }
+}
+
+/// A large buffer grows by this part of its length. Doubling would hide too much from the measurement, and `ulimit -d` counts capacity.
+const GROWTH_DIVISOR: usize = 16;
+/// A large buffer has this much capacity beyond its strings, for what is written before the next check.
+const SPARE_BYTES_MIN: usize = 2 * budget::UNCOUNTED_BYTES_MAX;
 
 /// The memory of the replies that a connection has not sent. The default has no limit.
 #[derive(Debug, Default)]
@@ -28,7 +43,7 @@ pub struct ReplyMemory {
     /// The largest string in the buffer. It counts for at most half the limit, so that any stored value can be read.
     pub(crate) largest_bytes: usize,
     /// The copies that the protocol makes when it translates a reply.
-    copy_count: usize,
+    pub(crate) copy_count: usize,
     /// Whether `client-output-buffer-limit` applies.
     pub has_output_limit: bool,
     is_over_output_limit: bool,
@@ -82,11 +97,26 @@ impl ReplyMemory {
         !self.is_over_output_limit
     }
 
+    /// Gives a large `buffer` the capacity for `added_bytes` more. Returns false if the process lacks that, and the reply is refusable.
+    pub(crate) fn enlarge(&self, buffer: &mut Vec<u8>, added_bytes: usize, refusable: Refusable) -> bool {
+        let end = buffer.len() + added_bytes + SPARE_BYTES_MIN;
+        if end <= budget::UNMEASURED_BYTES_MAX.max(buffer.capacity()) {
+            return true;
+        }
+        let grown_bytes = added_bytes + SPARE_BYTES_MIN + buffer.len() / GROWTH_DIVISOR;
+        let copied_bytes = end.saturating_sub(self.largest_bytes) * self.copy_count;
+        let fits = refusable == Refusable::Never || budget::has_room_to_grow(grown_bytes + copied_bytes, 0);
+        if fits {
+            buffer.reserve_exact(grown_bytes);
+        }
+        fits
+    }
+
     /// Reserves memory for a buffer of this length, and for `added_bytes` more outside it. Returns false if that is refused.
     pub(crate) fn cover(&mut self, buffer_bytes: usize, added_bytes: usize, refusable: Refusable) -> bool {
         let covered_bytes = (buffer_bytes + 1).next_multiple_of(budget::UNCOUNTED_BYTES_MAX).max(self.covered_bytes);
         let bytes = self.needed_bytes(covered_bytes) + added_bytes;
-        if refusable != Refusable::WhenFull && (self.reservation.prepare(bytes) || refusable == Refusable::Never) {
+        if refusable != Refusable::WhenFull && (self.reservation.prepare(bytes) || !refusable.is_limited()) {
             self.reservation.protect(true);
             self.reservation.force(bytes);
         } else if !self.reservation.resize(bytes) {

@@ -153,7 +153,11 @@ pub(super) fn change_each<T>(
     change: impl Fn(&mut Edits<'_>, Node<'_>) -> Result<T, Error>,
 ) -> Result<Results<T>, Error> {
     let (key, path) = (call.arg(1), parse_path(call, path_text)?);
-    let document = Document::new(call.tx.document(key)?.ok_or(NO_KEY)?);
+    let limit = call.result_limit();
+    let text = call.tx.document(key)?.ok_or(NO_KEY)?;
+    // The results can be copies of what is removed.
+    limit.ensure_memory(text.len())?;
+    let document = Document::new(text);
     let (mut nodes, mut edits, mut seen) = (path.select(&document)?, Edits::new(&document), BTreeSet::new());
     if call.session.is_exact {
         portable::ensure_selection(&path, &nodes)?;
@@ -190,13 +194,16 @@ pub(super) fn store_splices(
     if splices.is_empty() {
         return Ok(());
     }
-    call.ensure_room(key.len() + splices.iter().map(|(_, new)| new.len() + SPLICE_FRAME_BYTES).sum::<usize>())?;
+    let effect_bytes = key.len() + splices.iter().map(|(_, new)| new.len() + SPLICE_FRAME_BYTES).sum::<usize>();
+    call.ensure_room(effect_bytes)?;
     let old = call.tx.document(key)?.ok_or(NO_KEY)?;
     let old_bytes = old.len();
     if old_bytes <= WHOLE_BYTES_MAX {
         let text = json::apply(old, splices);
         return store(call, key, &text, event);
     }
+    // The new text is made beside the old one.
+    call.ensure_memory(old_bytes + 2 * effect_bytes)?;
     call.tx.splice_document(key, old_bytes, splices);
     call.notify(Event::Module, event, key);
     Ok(())

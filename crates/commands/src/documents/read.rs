@@ -7,6 +7,7 @@ use super::format::{Expansion, ensure_resp3, is_format};
 use crate::repetition::RepetitionGuard;
 use engine::call::{Call, Flow};
 use engine::error::Error;
+use engine::loadable::ResultLimit;
 use json::{Document, Layout, Node, Number, Path, RESULT_BYTES_MAX, Type, unquote};
 use keyspace::Stop;
 use std::borrow::Cow;
@@ -14,7 +15,12 @@ use std::collections::BTreeSet;
 use wire::reply::{Protocol, Reply};
 
 /// The text of the first selected value, or of an array of all.
-fn selected<'a>(document: &'a Document<'a>, path: &Path, is_first_only: bool) -> Result<Option<Cow<'a, [u8]>>, Error> {
+fn selected<'a>(
+    document: &'a Document<'a>,
+    path: &Path,
+    is_first_only: bool,
+    limit: ResultLimit<'_>,
+) -> Result<Option<Cow<'a, [u8]>>, Error> {
     let nodes = path.select(document)?;
     if is_first_only {
         return Ok(nodes.first().map(|node| node.text().into()));
@@ -22,17 +28,24 @@ fn selected<'a>(document: &'a Document<'a>, path: &Path, is_first_only: bool) ->
     let mut parts: Vec<&[u8]> = vec![b"["];
     parts.extend(nodes.iter().flat_map(|node| [b",", node.text()]).skip(1));
     parts.push(b"]");
+    limit.ensure_memory(parts.iter().map(|part| part.len()).sum())?;
     Ok(Some(parts.concat().into()))
 }
 
 /// An object with a member for each path. If one path is JSONPath, all members are arrays.
-fn selected_by_path(document: &Document<'_>, paths: &[(&[u8], Path)]) -> Result<Vec<u8>, Error> {
+fn selected_by_path(
+    document: &Document<'_>,
+    paths: &[(&[u8], Path)],
+    mut limit: ResultLimit<'_>,
+) -> Result<Vec<u8>, Error> {
     let (mut out, mut seen, is_legacy) = (Vec::new(), BTreeSet::new(), paths.iter().all(|(_, path)| path.is_legacy()));
     for (text, path) in paths.iter().filter(|(text, _)| seen.insert(*text)) {
         out.push(if out.is_empty() { b'{' } else { b',' });
         out.extend(json::quote(&String::from_utf8_lossy(text)));
         out.push(b':');
-        out.extend_from_slice(&selected(document, path, is_legacy)?.ok_or_else(|| no_path(text))?);
+        let member = selected(document, path, is_legacy, limit)?.ok_or_else(|| no_path(text))?;
+        limit.ensure_growth(out.len() + member.len())?;
+        out.extend_from_slice(&member);
         if RESULT_BYTES_MAX < out.len() {
             return Err(json::Error::TooCostly.into());
         }
@@ -87,6 +100,7 @@ pub(super) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
             }
         }
     }
+    let limit = call.result_limit();
     let Some(document) = call.tx.document(call.args.at(1))?.map(Document::new) else {
         call.reply.null();
         return Ok(Flow::Done);
@@ -99,9 +113,11 @@ pub(super) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let text = match &paths[..] {
         [] => document.root().text().into(),
-        [(text, path)] => selected(&document, path, path.is_legacy())?.ok_or_else(|| no_path(text))?,
-        paths => selected_by_path(&document, paths)?.into(),
+        [(text, path)] => selected(&document, path, path.is_legacy(), limit)?.ok_or_else(|| no_path(text))?,
+        paths => selected_by_path(&document, paths, limit)?.into(),
     };
+    // A result above the limit has its own error.
+    limit.ensure_memory(Some(layout.printed_bytes(&text)).filter(|bytes| *bytes <= RESULT_BYTES_MAX).unwrap_or(0))?;
     call.reply.bulk(&layout.print(&text)?);
     Ok(Flow::Done)
 }
@@ -110,8 +126,9 @@ pub(super) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
 pub(super) fn getver(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, path) = (call.arg(1), parse_path(call, optional_path(call, 3)?)?);
     let version = call.tx.peek(key).map_or(0, |found| call.tx.entry(found).version().0);
+    let limit = call.result_limit();
     let document = call.tx.document(key)?.map(Document::new);
-    match document.as_ref().map_or(Ok(None), |document| selected(document, &path, path.is_singular()))? {
+    match document.as_ref().map_or(Ok(None), |document| selected(document, &path, path.is_singular(), limit))? {
         Some(text) => {
             call.reply.array(2);
             call.reply.bulk(&text);
@@ -127,6 +144,7 @@ pub(super) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (args, last) = (call.args, call.arg_count() - 1);
     let (keys, path) = (|| (1..last).map(|index| args.at(index)), parse_path(call, args.at(last))?);
     fetch_all(call, keys())?;
+    let limit = call.result_limit();
     call.reply.array(last - 1);
     let (mut guard, mut excess) = (RepetitionGuard::new(&call.reply), 0);
     for key in keys() {
@@ -135,7 +153,7 @@ pub(super) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
             Err(Stop::WrongType) => None,
             text => text?.map(|text| Document::following(text, excess)),
         };
-        match document.as_ref().map_or(Ok(None), |document| selected(document, &path, path.is_legacy()))? {
+        match document.as_ref().map_or(Ok(None), |document| selected(document, &path, path.is_legacy(), limit))? {
             Some(text) => call.reply.bulk(&text),
             None => call.reply.null(),
         }

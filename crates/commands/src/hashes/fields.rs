@@ -156,6 +156,23 @@ pub(crate) fn live_field<'h>(hash: Option<&'h Hash>, name: &[u8], now: TimeMs) -
     hash?.get(name).filter(|field| !has_expired(field.expires, now))
 }
 
+/// Calls `read` with the result of [`live_field`]. A command on many fields uses this, because it keeps no copy of a paged one.
+#[inline]
+pub(crate) fn with_live_field<R>(
+    hash: Option<&Hash>,
+    name: &[u8],
+    now: TimeMs,
+    read: impl FnOnce(Field<'_>) -> R,
+) -> Option<R> {
+    hash?.with_field(name, |field| (!has_expired(field.expires, now)).then(|| read(field)))?
+}
+
+/// Whether there is a [`live_field`].
+#[inline]
+pub(crate) fn is_live(hash: Option<&Hash>, name: &[u8], now: TimeMs) -> bool {
+    with_live_field(hash, name, now, |_| {}).is_some()
+}
+
 /// Number of fields that have not expired.
 pub(crate) fn live_count(hash: Option<&Hash>, now: TimeMs) -> usize {
     hash.map_or(0, |hash| hash.len() - hash.count_expired(now))
@@ -177,9 +194,8 @@ fn get_many(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut guard = RepetitionGuard::new(&call.reply);
     for name in names.iter() {
         guard.check(&call.reply, names.iter())?;
-        match live_field(hash, name, now) {
-            Some(field) => call.reply.bulk(field.value),
-            None => call.reply.null(),
+        if with_live_field(hash, name, now, |field| call.reply.bulk(field.value)).is_none() {
+            call.reply.null();
         }
     }
     Ok(Flow::Done)
@@ -244,7 +260,7 @@ fn set_if_absent(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, now) = (call.arg(1), call.expiry_cutoff());
     let hash = call.tx.hash(key)?;
-    let names: Vec<&[u8]> = call.args.skip(2).iter().filter(|name| live_field(hash, name, now).is_some()).collect();
+    let names: Vec<&[u8]> = call.args.skip(2).iter().filter(|name| is_live(hash, name, now)).collect();
     let removed_count = call.tx.hash_delete(key, names.into_iter())?;
     call.tx.count_taken(removed_count);
     if removed_count > 0 {

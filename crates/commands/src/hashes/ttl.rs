@@ -9,7 +9,7 @@
 //!
 //! Source: behaviour of Valkey 9.1 `t_hash.c`.
 
-use crate::hashes::fields::live_field;
+use crate::hashes::fields::with_live_field;
 use crate::keys::expire::{Conditions, CountedFrom, Unit, deadline_unsigned, time_left};
 use base::TimeMs;
 use engine::call::{Call, Flow};
@@ -178,7 +178,7 @@ impl FieldState {
     }
 
     fn of(hash: Option<&Hash>, name: &[u8], now: TimeMs) -> FieldState {
-        live_field(hash, name, now).map_or(FieldState::Absent, |field| FieldState::Ends(field.expires))
+        with_live_field(hash, name, now, |field| FieldState::Ends(field.expires)).unwrap_or(FieldState::Absent)
     }
 }
 
@@ -215,6 +215,7 @@ impl<'c> Changes<'c> {
         let removed_count = match self.after {
             FieldState::Absent => call.tx.hash_delete(key, self.fields.into_iter())?,
             FieldState::Ends(expires) => {
+                self.ensure_moves_fit(call, key, expires)?;
                 call.tx.hash_expire(key, self.fields.into_iter().map(|name| (name, expires)))?;
                 0
             }
@@ -223,6 +224,18 @@ impl<'c> Changes<'c> {
         call.notify(Event::Hash, event, key);
         call.notify_if_gone(key);
         Ok(removed_count)
+    }
+
+    /// A field in memory moves to a new block when it gains or loses its expiry. Only the thread that has allocated the old block can
+    /// reuse that at once.
+    fn ensure_moves_fit(&self, call: &Call<'_>, key: &[u8], expires: Option<TimeMs>) -> Result<(), Error> {
+        if call.tx.resident_size(key).is_none_or(|(_, bytes)| bytes <= budget::UNMEASURED_BYTES_MAX) {
+            return Ok(());
+        }
+        let hash = call.tx.hash_loaded(key);
+        let fields = self.fields.iter().filter_map(|name| hash?.get(name));
+        let moved = fields.filter(|field| field.expires.is_some() != expires.is_some());
+        call.ensure_memory(moved.map(|field| field.name.len() + field.value.len()).sum())
     }
 
     /// As [`Changes::apply`], for an expiry time that may have passed already.

@@ -8,7 +8,7 @@
 //!
 //! Source: behaviour of Valkey 9.1 `t_hash.c`.
 
-use crate::hashes::fields::live_field;
+use crate::hashes::fields::{is_live, with_live_field};
 use crate::hashes::ttl::{Changes, FieldState, WRONG_COUNT, counted_fields, fields_at_once, fields_word};
 use crate::keys::expire::{CountedFrom, Unit, deadline_unsigned};
 use crate::repetition::RepetitionGuard;
@@ -187,22 +187,25 @@ fn reply_values<'c>(
     is_changed: impl Fn(Option<TimeMs>) -> bool,
 ) -> Result<(), Error> {
     let now = call.expiry_cutoff();
+    call.draft_reply();
     let hash = call.tx.hash(call.args.at(1))?;
     call.reply.array(fields.count());
     let mut guard = RepetitionGuard::new(&call.reply);
     for name in fields.iter() {
         guard.check(&call.reply, fields.iter())?;
-        match (changes.state_of(hash, name, now), live_field(hash, name, now)) {
-            (FieldState::Ends(expires), Some(field)) => {
-                call.reply.bulk(field.value);
-                if is_changed(expires) {
-                    changes.push(name);
-                }
+        let shown = match changes.state_of(hash, name, now) {
+            FieldState::Ends(expires) => {
+                with_live_field(hash, name, now, |field| call.reply.bulk(field.value)).map(|()| expires)
             }
-            (FieldState::Absent, _) | (_, None) => call.reply.null(),
+            FieldState::Absent => None,
+        };
+        match shown {
+            Some(expires) if is_changed(expires) => changes.push(name),
+            Some(_) => {}
+            None => call.reply.null(),
         }
     }
-    Ok(())
+    call.confirm_reply()
 }
 
 fn get_and_delete(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -263,11 +266,11 @@ fn set_fitting<'c>(call: &mut Call<'c>, options: &FieldOptions, pairs: Args<'c>)
     };
     let is_past = expires.is_some_and(|at| call.ends_at_once(at));
     let hash = call.tx.hash(key)?;
-    if !names(pairs).all(|name| fits(options.field, live_field(hash, name, now).is_some())) {
+    if !names(pairs).all(|name| fits(options.field, is_live(hash, name, now))) {
         return Ok(false);
     }
     if is_past {
-        let present: Vec<&[u8]> = names(pairs).filter(|name| live_field(hash, name, now).is_some()).collect();
+        let present: Vec<&[u8]> = names(pairs).filter(|name| is_live(hash, name, now)).collect();
         call.tx.hash_delete(key, present.into_iter())?;
         // As in Valkey, every field counts as set and expired, even if it did not exist before.
         call.tx.count_expired(key, ExpiredCounts { key_count: 0, field_count: (pairs.count() / 2) as u64 });
@@ -291,5 +294,5 @@ fn notify_set(call: &mut Call<'_>, key: &[u8], names: &[&'static str]) {
 
 /// When a field expires; `None` if it does not exist or does not expire.
 fn kept(hash: Option<&Hash>, name: &[u8], now: TimeMs) -> Option<TimeMs> {
-    live_field(hash, name, now).and_then(|field| field.expires)
+    with_live_field(hash, name, now, |field| field.expires)?
 }

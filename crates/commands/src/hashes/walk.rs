@@ -129,26 +129,26 @@ fn list(call: &mut Call<'_>, header: fn(&mut Reply<'_>, usize), put: PutField) -
 }
 
 fn scan(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let start = call.reply.mark();
     let (cursor, now) = (cursor(call, 2)?, call.expiry_cutoff());
     let Some(hash) = call.tx.hash(call.args.at(1))? else {
-        reply_scanned(&mut call.reply, 0, 0, &[]);
+        reply_scanned(&mut call.reply, start, 0, 0);
         return Ok(Flow::Done);
     };
     let options = ScanOptions::parse(call.args.skip(3), Walked::Hash)?;
-    let (mut elements, mut count) = (Vec::new(), 0);
-    let mut found = Reply::new(&mut elements, call.reply.protocol());
+    let mut count = 0;
     let next = hash.scan(cursor, options.count, |field| {
         if has_expired(field.expires, now) || !options.matches(field.name) {
             return;
         }
-        found.bulk(field.name);
+        call.reply.bulk(field.name);
         count += 1;
         if options.values {
-            found.bulk(field.value);
+            call.reply.bulk(field.value);
             count += 1;
         }
     });
-    reply_scanned(&mut call.reply, next, count, &elements);
+    reply_scanned(&mut call.reply, start, next, count);
     Ok(Flow::Done)
 }
 
@@ -179,6 +179,7 @@ pub(crate) fn wanted(call: &Call<'_>, with: &str) -> Result<RandomRequest, Error
     let count = number.unsigned_abs() as usize;
     let is_too_many = has_values && i64::MAX as usize / 2 < count;
     call.ensure_loadable(call.args.at(1), count)?;
+    call.ensure_drawable(call.args.at(1), count)?;
     match number {
         _ if is_too_many => Err(Error::OutOfRange),
         0.. => Ok(RandomRequest::Different(count)),

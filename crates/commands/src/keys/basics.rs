@@ -231,8 +231,16 @@ fn image_of(
     other_bytes: usize,
 ) -> Result<Option<(Kind, Vec<u8>)>, Error> {
     call.ensure_loadable(source, usize::MAX)?;
+    // A spilled value has no size yet.
+    call.tx.peek_value(source)?;
+    call.ensure_copyable(source, usize::MAX, 1)?;
     let image = call.tx.image(source)?;
-    call.ensure_room(source.len() + target.len() + other_bytes + image.as_ref().map_or(0, |(_, image)| image.len()))?;
+    let bytes = other_bytes + image.as_ref().map_or(0, |(_, image)| image.len());
+    call.ensure_room(source.len() + target.len() + bytes)?;
+    // The image is copied into the record, and into the new value.
+    call.ensure_memory(
+        bytes + call.tx.resident_size(source).map_or(bytes, |(_, value_bytes)| other_bytes + value_bytes),
+    )?;
     Ok(image)
 }
 

@@ -86,6 +86,7 @@ fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, now) = (call.arg(1), call.expiry_cutoff());
     call.tx.find(key);
     call.ensure_loadable(key, usize::MAX)?;
+    ensure_payload_fits(call, key)?;
     let value = call.tx.peek_value(key)?;
     if let Some(Stored::Boxed(Value::Queue(_))) = value {
         return Err(QUEUE);
@@ -99,6 +100,18 @@ fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
         None => call.reply.null(),
     }
     Ok(Flow::Done)
+}
+
+/// Whether the process has memory for the [`payload`] of the value at `key`, unless that is a paged collection.
+pub(super) fn ensure_payload_fits(call: &mut Call<'_>, key: &[u8]) -> Result<(), Error> {
+    // A spilled value has no size yet.
+    let assembled_bytes = match call.tx.peek_value(key)? {
+        Some(Stored::Boxed(Value::PagedBytes(string))) => string.length(),
+        Some(Stored::Boxed(Value::Bloom(filter))) => filter.shape().bytes() as usize,
+        _ => return call.ensure_copyable(key, usize::MAX, 1),
+    };
+    // These are copied before they are encoded.
+    call.ensure_memory(2 * assembled_bytes)
 }
 
 /// The payload of a value; `None` for a hash whose fields have all expired.
@@ -290,6 +303,7 @@ fn restore(call: &mut Call<'_>) -> Result<Flow, Error> {
         Some((kind, image)) => {
             ensure_enabled(call.host, kind)?;
             call.ensure_room(key.len() + image.len())?;
+            call.ensure_memory(2 * image.len())?;
             call.tx.put_image(key, kind, &image, expires);
             restore_access(call, key, &options);
             call.notify(Event::Generic, "restore", key);

@@ -8,7 +8,7 @@
 //!
 //! Invariant: if no call fails, the parts have each element of one version of the key exactly once.
 
-use super::dump::{QUEUE, payload};
+use super::dump::{QUEUE, ensure_payload_fits, payload};
 use crate::streams::dump::{dump_state, given};
 use base::TimeMs;
 use engine::call::{Call, Flow};
@@ -80,6 +80,9 @@ pub(super) fn dump_part(call: &mut Call<'_>) -> Result<Flow, Error> {
         Some(Stored::Boxed(value)) if !matches!(value, Value::Bytes(_) | Value::Json(_)) => value.bytes(),
         _ => 0,
     };
+    if bytes + paged_bytes == 0 {
+        ensure_payload_fits(call, key)?;
+    }
     if 0 < paged_bytes && !has_read_ahead {
         call.tx.read_ahead(key, Reach::Indexes(walk.count as i64, -1));
         call.tx.read_ahead(key, Reach::FromId(walk.last_id()));

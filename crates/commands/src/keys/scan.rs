@@ -23,13 +23,13 @@ use engine::random::Random;
 use engine::route::{Cursor, Dispatch, Merge, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::Touches;
-use keyspace::Partition;
 use keyspace::database::has_expired;
 use keyspace::index::entry::EntryRef;
+use keyspace::{Partition, Tx};
 use std::ops::ControlFlow;
 use values::table::CURSOR_BITS;
 use wire::args::Args;
-use wire::reply::Reply;
+use wire::reply::{Mark, Reply};
 
 /// Default of COUNT.
 const COUNT_DEFAULT: usize = 10;
@@ -187,13 +187,13 @@ pub(crate) fn cursor(call: &Call<'_>, index: usize) -> Result<u64, Error> {
     parse_u64(call.arg(index)).ok_or(Error::text("ERR invalid cursor"))
 }
 
-/// Writes the reply of SCAN and its variants: the next cursor, and `count` elements that were written to `elements`
-/// before.
-pub(crate) fn reply_scanned(reply: &mut Reply<'_>, cursor: u64, count: usize, elements: &[u8]) {
-    reply.array(2);
-    reply.bulk(cursor.to_string().as_bytes());
-    reply.array(count);
-    reply.raw(elements);
+/// Turns the `count` elements since `start` into the reply of SCAN and its variants, which begins with the next cursor.
+pub(crate) fn reply_scanned(reply: &mut Reply<'_>, start: Mark, cursor: u64, count: usize) {
+    reply.header_since(start, |reply| {
+        reply.array(2);
+        reply.bulk(cursor.to_string().as_bytes());
+        reply.array(count);
+    });
 }
 
 /// Which keys a scan examines.
@@ -281,9 +281,19 @@ pub(crate) fn walk_keys(
     count: usize,
     each: impl FnMut(&EntryRef<'_>),
 ) -> Result<u64, Error> {
-    let mut walk = KeyScan::new(cursor, among, count, call.expiry_cutoff(), each);
+    walk_keys_in(&mut call.tx, cursor, among, count, each)
+}
+
+fn walk_keys_in(
+    tx: &mut Tx<'_>,
+    cursor: u64,
+    among: Among,
+    count: usize,
+    each: impl FnMut(&EntryRef<'_>),
+) -> Result<u64, Error> {
+    let mut walk = KeyScan::new(cursor, among, count, tx.expiry_cutoff(), each);
     let next = match u16::try_from(cursor >> CURSOR_BITS) {
-        Ok(start) => call.tx.each_partition(PartitionId(start), |partition, db| walk.step_through(partition, db)),
+        Ok(start) => tx.each_partition(PartitionId(start), |partition, db| walk.step_through(partition, db)),
         Err(_) => ControlFlow::Continue(()), // An invalid cursor ends the scan.
     };
     next.break_value().unwrap_or(Ok(0))
@@ -297,15 +307,14 @@ pub(crate) fn scan_keys(
     count: usize,
     is_wanted: impl Fn(&EntryRef<'_>) -> bool,
 ) -> Result<(), Error> {
-    let (mut elements, mut found_count) = (Vec::new(), 0);
-    let mut found = Reply::new(&mut elements, call.reply.protocol());
-    let next = walk_keys(call, cursor, among, count, |entry| {
+    let (start, mut found_count) = (call.reply.mark(), 0);
+    let next = walk_keys_in(&mut call.tx, cursor, among, count, |entry| {
         if is_wanted(entry) {
-            found.bulk(entry.key());
+            call.reply.bulk(entry.key());
             found_count += 1;
         }
     })?;
-    reply_scanned(&mut call.reply, next, found_count, &elements);
+    reply_scanned(&mut call.reply, start, next, found_count);
     Ok(())
 }
 

@@ -221,6 +221,8 @@ impl Source {
     /// Copies of the elements with these ranks.
     fn read(call: &mut Call<'_>, ranks: Range<usize>) -> Result<Vec<Vec<u8>>, Error> {
         call.ensure_loadable(call.arg(1), ranks.len())?;
+        call.ensure_copyable(call.arg(1), ranks.len(), 1)?;
+        call.ensure_memory(ranks.len() * size_of::<Vec<u8>>())?;
         let mut elements = Vec::with_capacity(ranks.len());
         let count = ranks.len();
         let mut add = |element: &[u8]| {
@@ -297,6 +299,7 @@ fn sorted(
     call.ensure_loadable(key, held_count)?;
     ensure_elements_fit(&call.reply, held_count, 2 * size_of::<(Weight, Vec<u8>)>())?;
     let (mut weighed, mut spilled) = (Vec::with_capacity(held_count), false);
+    let (mut limit, mut weight_bytes) = (call.result_limit(), 0);
     for start in (0..source.count).step_by(part_count) {
         for element in Source::read(call, start..source.count.min(start + part_count))? {
             let found = match options.by {
@@ -305,6 +308,10 @@ fn sorted(
             };
             if !spilled {
                 let weight = if options.as_text { Weight::Text(found) } else { Weight::of_number(found.as_deref())? };
+                if let Weight::Text(Some(text)) = &weight {
+                    weight_bytes += text.len();
+                    limit.ensure_growth(weight_bytes)?;
+                }
                 weighed.push((weight, element));
             }
         }
@@ -396,6 +403,9 @@ fn store(call: &mut Call<'_>, target: &[u8], results: Vec<Option<Vec<u8>>>) -> R
             call.notify(Event::Generic, "del", target);
         }
     } else {
+        // The results are freed while the list grows, but their memory may not return to the system.
+        let bytes = results.iter().flatten().map(Vec::len).sum::<usize>();
+        call.ensure_memory(2 * bytes)?;
         let mut list = List::new();
         for result in results {
             list.push(End::Back, Str::of(&result.unwrap_or_default()));
@@ -403,6 +413,7 @@ fn store(call: &mut Call<'_>, target: &[u8], results: Vec<Option<Vec<u8>>>) -> R
         let mut image = Vec::new();
         Value::List(list).encode_image(&mut image);
         call.ensure_room(target.len() + image.len())?;
+        call.ensure_memory(2 * image.len())?;
         call.tx.put_image(target, Kind::List, &image, None);
         call.notify(Event::List, "sortstore", target);
     }

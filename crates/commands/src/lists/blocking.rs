@@ -96,6 +96,7 @@ fn wait_for(timeout_ms: u64) -> Wait<'static> {
 fn pop(call: &mut Call<'_>, end: End) -> Result<Flow, Error> {
     let timeout_at = call.arg_count() - 1;
     let timeout_ms = call.timeout_ms(timeout_at)?;
+    call.draft_reply();
     for index in 1..timeout_at {
         let key = call.arg(index);
         if call.session.probes && call.tx.list(key)?.is_some() && call.ends_probe() {
@@ -106,6 +107,7 @@ fn pop(call: &mut Call<'_>, end: End) -> Result<Flow, Error> {
         call.reply.array(2);
         call.reply.bulk(key);
         put_elements(&mut call.reply, list, end, 1);
+        call.confirm_reply()?;
         take(call, key, end, 1, of);
         return Ok(Flow::Done);
     }

@@ -78,10 +78,13 @@ pub(crate) fn move_between(
     (source, from): (&[u8], End),
     (target, to): (&[u8], End),
 ) -> Result<bool, Error> {
+    let limit = call.result_limit();
     let Some(list) = call.tx.list(source)? else { return Ok(false) };
     let count = list.len();
     let index = if from == End::Front { 0 } else { count - 1 };
-    let element = list.get(index, |element| element.bytes().to_vec()).ok_or(Error::Unreadable)?;
+    // The element is copied here, into the record, into the target, and into the reply.
+    let copy = |bytes: &[u8]| limit.ensure_memory(4 * bytes.len()).map(|()| bytes.to_vec());
+    let element = list.get(index, |element| copy(&element.bytes())).ok_or(Error::Unreadable)??;
     if call.session.probes {
         // It only shows the element.
     } else if source == target && from == to {
@@ -146,6 +149,7 @@ impl PopMany {
 /// writes no reply and returns false.
 pub(crate) fn pop_from_first(call: &mut Call<'_>, wanted: &PopMany) -> Result<bool, Error> {
     let mut limit = call.result_limit();
+    call.draft_reply();
     for index in wanted.keys.clone() {
         let key = call.arg(index);
         if call.session.probes && call.tx.list(key)?.is_some() && call.ends_probe() {
@@ -160,6 +164,7 @@ pub(crate) fn pop_from_first(call: &mut Call<'_>, wanted: &PopMany) -> Result<bo
         call.reply.bulk(key);
         call.reply.array(count);
         put_elements(&mut call.reply, list, wanted.end, count);
+        call.confirm_reply()?;
         take(call, key, wanted.end, count, of);
         return Ok(true);
     }

@@ -298,11 +298,13 @@ fn pop(call: &mut Call<'_>, end: End) -> Result<Flow, Error> {
     if call.arg_count() == 3 {
         return pop_many(call, key, end);
     }
+    call.draft_reply();
     let Some((element, of)) = call.tx.list(key)?.and_then(|list| Some((list.end(end)?, list.len()))) else {
         call.reply.null();
         return Ok(Flow::Done);
     };
     put_element(&mut call.reply, element);
+    call.confirm_reply()?;
     take(call, key, end, 1, of);
     Ok(Flow::Done)
 }
@@ -312,6 +314,7 @@ fn pop_many(call: &mut Call<'_>, key: &[u8], end: End) -> Result<Flow, Error> {
     const NEGATIVE: Error = Error::text("ERR value is out of range, must be positive");
     let count = call.integer(2).map_err(|_| NEGATIVE)?;
     let count = usize::try_from(count).map_err(|_| NEGATIVE)?;
+    call.draft_reply();
     let Some(list) = call.tx.list(key)? else {
         call.reply.null_array();
         return Ok(Flow::Done);
@@ -322,6 +325,7 @@ fn pop_many(call: &mut Call<'_>, key: &[u8], end: End) -> Result<Flow, Error> {
     limit.ensure(list.paged_bytes(count) / 2)?;
     call.reply.array(count);
     put_elements(&mut call.reply, list, end, count);
+    call.confirm_reply()?;
     take(call, key, end, count, of);
     Ok(Flow::Done)
 }

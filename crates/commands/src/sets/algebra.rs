@@ -132,12 +132,17 @@ fn each_only_in(set: &Set, others: &[&Set], each: &mut Each<'_>) -> ControlFlow<
     )
 }
 
-/// Calls `each` with the members that are in any set. The small sets are merged, and the large ones searched.
+/// Calls `each` with the members that are in any set. The small sets are merged while memory lasts, and the others searched.
 fn each_of_union(sets: &[Option<&Set>], each: &mut Each<'_>) -> ControlFlow<()> {
     let (mut sets, small): (Vec<&Set>, Vec<&Set>) = sets.iter().flatten().partition(|set| is_large(set));
-    let mut merged = Set::new();
+    let (mut merged, mut growth) = (Set::new(), budget::Growth::default());
     for set in small {
-        set.each(|member| _ = merged.add(member));
+        // The result needs the same memory again.
+        if growth.allows(2 * (merged.bytes() + set.expanded_bytes())) {
+            set.each(|member| _ = merged.add(member));
+        } else {
+            sets.push(set);
+        }
     }
     sets.insert(0, &merged);
     (0..sets.len()).try_for_each(|index| each_only_in(sets[index], &sets[..index], each))
@@ -150,7 +155,7 @@ fn each_of_difference(sets: &[Option<&Set>], each: &mut Each<'_>) -> ControlFlow
     let mut others: Vec<&Set> = others.iter().copied().flatten().collect();
     let look_ups_count = first.len().saturating_mul(others.len());
     let copied_count = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
-    if look_ups_count / 2 <= copied_count || is_large(first) {
+    if look_ups_count / 2 <= copied_count || is_large(first) || !budget::has_room(2 * first.expanded_bytes()) {
         others.sort_by_key(|set| std::cmp::Reverse(set.len())); // The larger a set, the likelier it has a member.
         return each_only_in(first, &others, each);
     }
@@ -207,6 +212,8 @@ fn store_made(call: &mut Call<'_>, operation: SetOperation, event: &'static str)
     });
     fits?;
     call.ensure_room(target.len() + members.len())?;
+    // The members are copied into the record, and into the new set.
+    call.ensure_memory(2 * members.len() + count as usize * engine::room::MEMBER_BYTES)?;
     if count == 0 {
         if call.tx.delete(target) {
             call.notify(Event::Generic, "del", target);

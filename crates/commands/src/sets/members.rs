@@ -15,7 +15,6 @@ use engine::touches::{KeyUse, Touches};
 use keyspace::Event;
 use smallvec::SmallVec;
 use values::set::Set;
-use wire::reply::Reply;
 
 /// Default values for rows that read one set.
 pub(crate) const READ: Spec = Spec {
@@ -215,20 +214,20 @@ fn move_member(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn scan(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let start = call.reply.mark();
     let cursor = cursor(call, 2)?;
     let Some(set) = call.tx.set(call.args.at(1))? else {
-        reply_scanned(&mut call.reply, 0, 0, &[]);
+        reply_scanned(&mut call.reply, start, 0, 0);
         return Ok(Flow::Done);
     };
     let options = ScanOptions::parse(call.args.skip(3), Walked::Set)?;
-    let (mut elements, mut count) = (Vec::new(), 0);
-    let mut found = Reply::new(&mut elements, call.reply.protocol());
+    let mut count = 0;
     let next = set.scan(cursor, options.count, |member| {
         if options.matches(&member) {
-            found.bulk(&member);
+            call.reply.bulk(&member);
             count += 1;
         }
     });
-    reply_scanned(&mut call.reply, next, count, &elements);
+    reply_scanned(&mut call.reply, start, next, count);
     Ok(Flow::Done)
 }

@@ -58,11 +58,13 @@ fn pop(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn pop_one(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, random) = (call.arg(1), call.random());
+    let (key, random, limit) = (call.arg(1), call.random(), call.result_limit());
     let Some(member) = call.tx.set(key)?.and_then(|set| set.sample(Random::new(random).draw())) else {
         call.reply.null();
         return Ok(Flow::Done);
     };
+    // The member is copied here, into the record, and into the reply.
+    limit.ensure_memory(3 * member.len())?;
     let mut member = SmallVec::<[u8; 64]>::from_slice(&member);
     if let Some([chosen]) = call.choose_names(std::iter::once(&member[..])).as_deref() {
         member = SmallVec::from_slice(chosen);
@@ -79,26 +81,36 @@ fn pop_many(call: &mut Call<'_>) -> Result<Flow, Error> {
     let count = count.ok_or(Error::text("ERR value is out of range, must be positive"))?;
     let (key, mut random) = (call.arg(1), Random::new(call.random()));
     call.ensure_loadable(key, count)?;
+    call.ensure_drawable(key, count)?;
+    call.draft_reply();
+    let limit = call.result_limit();
     let Some(set) = call.tx.set(key)? else {
         call.reply.set(0);
         return Ok(Flow::Done);
     };
-    let takes_all = set.len() <= count;
-    let mut names = Names::of(&different(set, count, &mut random));
-    if !takes_all {
+    let members = different(set, count, &mut random);
+    let taken_count = members.len();
+    if set.len() <= count {
+        call.reply.set(taken_count);
+        for member in members {
+            call.reply.bulk(&member);
+        }
+        call.confirm_reply()?;
+        call.tx.take_all(key, taken_count);
+    } else {
+        limit.ensure_memory(members.iter().map(|member| member.len() + size_of::<usize>()).sum())?;
+        let mut names = Names::of(&members);
+        drop(members);
         if let Some(chosen) = call.choose_names(names.iter()) {
             names = Names::of(&chosen);
         }
+        call.reply.set(names.iter().len());
+        names.iter().for_each(|name| call.reply.bulk(name));
+        call.confirm_reply()?;
         call.ensure_room(names.bytes.len() + names.ends.len() * base::codec::VARINT_BYTES_MAX)?;
-    }
-    call.reply.set(names.iter().len());
-    names.iter().for_each(|name| call.reply.bulk(name));
-    if takes_all {
-        call.tx.take_all(key, names.iter().len());
-    } else {
         call.tx.set_remove(key, names.iter())?;
     }
-    if 0 < names.iter().len() {
+    if 0 < taken_count {
         call.notify(Event::Set, "spop", key);
         call.notify_if_gone(key);
     }
@@ -113,7 +125,8 @@ struct Names {
 
 impl Names {
     fn of(members: &[impl Deref<Target = [u8]>]) -> Names {
-        let mut names = Names { bytes: Vec::new(), ends: Vec::with_capacity(members.len()) };
+        let bytes = members.iter().map(|member| member.len()).sum();
+        let mut names = Names { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(members.len()) };
         for member in members {
             names.bytes.extend_from_slice(member);
             names.ends.push(names.bytes.len());
@@ -138,7 +151,9 @@ fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
     if count == Some(i64::MIN) {
         return Err(refuse!("ERR value is out of range, value must between {} and {}", -i64::MAX, i64::MAX));
     }
-    call.ensure_loadable(call.args.at(1), count.map_or(1, |count| count.unsigned_abs() as usize))?;
+    let drawn_count = count.map_or(1, |count| count.unsigned_abs() as usize);
+    call.ensure_loadable(call.args.at(1), drawn_count)?;
+    call.ensure_drawable(call.args.at(1), drawn_count)?;
     let mut random = Random::new(call.random());
     let set = call.tx.set(call.args.at(1))?;
     let Some(count) = count else {

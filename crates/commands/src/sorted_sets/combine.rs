@@ -366,6 +366,7 @@ fn store_result(call: &mut Call<'_>, operation: SetOperation, event: &'static st
     ensure_sources(call, keys.clone(), operation)?;
     let wanted = CombineRequest::parse(call, keys.end, keys.len(), operation, Purpose::Store)?;
     let result = combined(&wanted.sources(call, keys, operation), operation, wanted.aggregate, call.result_limit())?;
+    call.ensure_memory(result.effect_bytes())?;
     let (mut image, count) = (Vec::with_capacity(result.effect_bytes()), result.iter().len());
     encode_image(&mut image, count, result.iter());
     drop(result);

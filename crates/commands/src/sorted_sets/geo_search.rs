@@ -349,7 +349,7 @@ impl<'a> SearchRequest<'a> {
             found.truncate(count);
         };
         // The rank, the place and the distance of each.
-        let mut found = Vec::new();
+        let (mut found, mut fits, mut growing) = (Vec::new(), Ok(()), limit);
         let _ = ranks.into_iter().try_for_each(|ranks| {
             let mut rank = ranks.start;
             set.visit(ranks, |scored| {
@@ -359,9 +359,13 @@ impl<'a> SearchRequest<'a> {
                 if count.saturating_mul(2).max(CANDIDATE_COUNT_MIN) < found.len() {
                     keep_best(&mut found);
                 }
-                if found.len() < enough { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                fits = growing.ensure_growth(size_of_val(&found[..]));
+                if found.len() < enough && fits.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })
         });
+        fits?;
+        // Sorting takes a copy, and so does the result.
+        limit.ensure_memory(found.len() * size_of::<FoundMember<'_>>())?;
         keep_best(&mut found);
         limit.ensure(set.paged_bytes(found.len()))?;
         let member = |(rank, place, distance)| Some(FoundMember { scored: set.at(rank)?, place, distance });
@@ -388,12 +392,15 @@ struct FoundMember<'s> {
 
 fn search(call: &mut Call<'_>, form: Form) -> Result<Flow, Error> {
     let source = call.arg(form.source_at());
+    // GEORADIUS counts as a write even without STORE.
+    call.draft_reply();
     call.tx.sorted_set(source)?;
     let set = call.tx.sorted_set_loaded(source);
     let wanted = SearchRequest::parse(call, form, set)?;
     let found = set.map_or(Ok(Vec::new()), |set| wanted.found(set, call.result_limit()))?;
     let Some(target) = wanted.store_key else {
         reply_found(&mut call.reply, &wanted, &found);
+        call.confirm_reply()?;
         return Ok(Flow::Done);
     };
     let mut scored: Vec<Scored<'_>> = found
@@ -403,6 +410,7 @@ fn search(call: &mut Call<'_>, form: Form) -> Result<Flow, Error> {
             ..found.scored
         })
         .collect();
+    call.ensure_memory(scored.iter().map(|scored| scored.member.len() + size_of::<f64>()).sum())?;
     scored.sort_unstable_by(Scored::order);
     let (mut image, count) = (Vec::new(), scored.len());
     encode_image(&mut image, count, scored.into_iter());

@@ -17,7 +17,6 @@ use engine::spec::{Arity, Flags, Spec};
 use foldhash::fast::RandomState;
 use std::collections::HashSet;
 use values::sorted_set::{Scored, SortedSet};
-use wire::reply::Reply;
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
@@ -47,26 +46,26 @@ pub static COMMANDS: &[Spec] = &[
 ];
 
 fn scan(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let start = call.reply.mark();
     let cursor = cursor(call, 2)?;
     let Some(set) = call.tx.sorted_set(call.args.at(1))? else {
-        reply_scanned(&mut call.reply, 0, 0, &[]);
+        reply_scanned(&mut call.reply, start, 0, 0);
         return Ok(Flow::Done);
     };
     let options = ScanOptions::parse(call.args.skip(3), Walked::SortedSet)?;
-    let (mut elements, mut count) = (Vec::new(), 0);
-    let mut found = Reply::new(&mut elements, call.reply.protocol());
+    let mut count = 0;
     let next = set.scan(cursor, options.count, |Scored { member, score }| {
         if !options.matches(member) {
             return;
         }
-        found.bulk(member);
+        call.reply.bulk(member);
         count += 1;
         if options.values {
-            found.bulk_double(score);
+            call.reply.bulk_double(score);
             count += 1;
         }
     });
-    reply_scanned(&mut call.reply, next, count, &elements);
+    reply_scanned(&mut call.reply, start, next, count);
     Ok(Flow::Done)
 }
 

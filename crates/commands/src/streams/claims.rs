@@ -5,6 +5,7 @@
 //! Source: behaviour of Valkey 9.1 `t_stream.c`.
 
 use crate::repetition::ensure_fits;
+use crate::streams::PENDING_BYTES;
 use crate::streams::entries::WRITE;
 use crate::streams::groups::{CONSUMER_CREATED, no_group};
 use crate::streams::ids::{parse_id, parse_start, write_entry, write_id};
@@ -112,9 +113,9 @@ fn integer(call: &Call<'_>, index: usize, what: &str, command: &str) -> Result<i
 
 /// Writes an entry, or only its id.
 fn write_claimed(reply: &mut Reply<'_>, stream: &Stream, id: StreamId, just_id: bool) {
-    match (!just_id).then(|| stream.entry(id)).flatten() {
-        Some(entry) => write_entry(reply, &entry),
-        None => write_id(reply, id),
+    // Unlike `Stream::entry`, this keeps no copy of a paged entry.
+    if just_id || stream.each((id, id), false, 1, |entry| write_entry(reply, entry)) == 0 {
+        write_id(reply, id);
     }
 }
 
@@ -172,6 +173,7 @@ fn claim(call: &mut Call<'_>) -> Result<Flow, Error> {
     let ids: Vec<StreamId> = call.args.skip(5).iter().map_while(|text| parse_id(text, 0).ok()).collect();
     let options = ClaimOptions::parse(call, 5 + ids.len())?;
     let at = options.delivered_at(now);
+    call.draft_reply();
     let stream = call.tx.stream(call.args.at(1))?.expect("it was looked at above");
     let group = stream.group(who.group).expect("it was looked at above");
     let mut taken = Taken::by(group, who);
@@ -199,6 +201,7 @@ fn claim(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.reply.array_since(mark, count);
     let progress = group.progress();
     let later = Some(options.last_id).filter(|id| progress.last_id < *id);
+    call.confirm_reply()?;
     taken.apply(call, who, later.map(|last_id| Progress { last_id, ..progress }));
     Ok(Flow::Done)
 }
@@ -228,6 +231,8 @@ fn claim_idle(call: &mut Call<'_>) -> Result<Flow, Error> {
     let start = parse_start(call.arg(5))?;
     let (mut left_count, just_id) = claim_idle_options(call)?;
     required(call)?;
+    call.draft_reply();
+    let mut limit = call.result_limit();
     let stream = call.tx.stream(call.args.at(1))?.expect("it was looked at above");
     let group = stream.group(who.group).expect("it was looked at above");
     let mut pending = group.pending(start, StreamId::MAX);
@@ -244,6 +249,7 @@ fn claim_idle(call: &mut Call<'_>) -> Result<Flow, Error> {
         } else {
             taken.held.insert(one.id, (now, if just_id { one.delivery_count } else { next_count(one.delivery_count) }));
         }
+        limit.ensure_growth((taken.held.len() + taken.gone.len()) * PENDING_BYTES)?;
         left_count -= 1;
     }
     call.reply.array(3);
@@ -257,6 +263,8 @@ fn claim_idle(call: &mut Call<'_>) -> Result<Flow, Error> {
         write_id(&mut call.reply, *id);
     }
     drop(pending);
+    call.confirm_reply()?;
+    call.ensure_memory(taken.held.len() * PENDING_BYTES)?;
     taken.apply(call, who, None);
     Ok(Flow::Done)
 }

@@ -9,6 +9,7 @@
 //!
 //! Source: behaviour of Valkey 9.1 `t_stream.c`, and of Redis 8.8 for CLAIM.
 
+use crate::streams::PENDING_BYTES;
 use crate::streams::entries::WRITE;
 use crate::streams::groups::CONSUMER_CREATED;
 use crate::streams::ids::{parse_id, write_entry, write_entry_with_history, write_id};
@@ -127,7 +128,7 @@ fn from(text: &[u8]) -> Result<ReadFrom, Error> {
 fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut limit = call.result_limit();
     let (read, wanted) = parse(call)?;
-    let (mut sources, now) = (Vec::with_capacity(wanted.count), call.now());
+    let (mut sources, now, mut all_bytes) = (Vec::with_capacity(wanted.count), call.now(), 0);
     for index in 0..wanted.count {
         let (key, group) = (wanted.key(index), read.who.group);
         let Some((stream, group)) = call.tx.stream(key)?.and_then(|stream| Some((stream, stream.group(group)?))) else {
@@ -146,6 +147,7 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
             // Only the reply has the entries.
             limit.ensure(stream.paged_bytes(count.min(later_count).min(read.options.most())) / 2)?;
         }
+        all_bytes += stream.bytes() + stream.paged_bytes(usize::MAX) + stream.len() as usize * PENDING_BYTES;
         let is_ready = || {
             matches!(source, ReadFrom::Pending(_))
                 || stream.top_id().is_some_and(|top| start < top)
@@ -156,6 +158,9 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
         sources.push(source);
     }
+    // The entries of one stream are delivered before the reply has those of the next, which may not fit.
+    let may_refuse = 1 == sources.len() || call.is_undoable() || budget::UNMEASURED_BYTES_MAX < all_bytes;
+    let savepoint = (may_refuse && 1 < sources.len() && !call.is_undoable()).then(|| call.tx.savepoint());
     let (mark, mut served_count) = (call.reply.mark(), 0);
     for (index, source) in sources.into_iter().enumerate() {
         let key = wanted.key(index);
@@ -164,11 +169,17 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
             call.reply.array(2);
         }
         call.reply.bulk(key);
-        let is_served = match source {
-            ReadFrom::New => read_new(call, key, &read)?,
-            ReadFrom::Pending(after) => read_pending(call, key, &read, after)?,
+        if may_refuse {
+            call.draft_reply();
+        }
+        let served = match source {
+            ReadFrom::New => read_new(call, key, &read),
+            ReadFrom::Pending(after) => read_pending(call, key, &read, after),
         };
-        if is_served {
+        if let (Err(_), Some(savepoint)) = (&served, &savepoint) {
+            call.tx.roll_back(savepoint);
+        }
+        if served? {
             served_count += 1;
         } else {
             call.reply.rewind(begin);
@@ -275,8 +286,12 @@ fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<boo
     let start = progress.last_id.next().filter(|start| stream.top_id().is_some_and(|top| *start <= top));
     let (mark, mut ids, mut claimed) = (call.reply.mark(), Vec::new(), Vec::<PendingEntry>::new());
     for pending in claimable(stream, group, read, now) {
-        let entry = stream.entry(pending.id).ok_or(Error::Unreadable)?;
-        write_entry_with_history(&mut call.reply, &entry, idle_ms(&pending, now), pending.delivery_count);
+        let written_count = stream.each((pending.id, pending.id), false, 1, |entry| {
+            write_entry_with_history(&mut call.reply, entry, idle_ms(&pending, now), pending.delivery_count);
+        });
+        if written_count == 0 {
+            return Err(Error::Unreadable);
+        }
         claimed.push((pending.id, now, next_count(pending.delivery_count)));
     }
     if let Some(start) = start {
@@ -285,11 +300,15 @@ fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<boo
                 Some(_) => write_entry_with_history(&mut call.reply, entry, 0, 0),
                 None => write_entry(&mut call.reply, entry),
             }
-            progress = stream.progress_to(progress, entry.id);
-            ids.push(entry.id);
+            if !call.reply.is_refused() {
+                progress = stream.progress_to(progress, entry.id);
+                ids.push(entry.id);
+            }
         });
     }
     call.reply.array_since(mark, claimed.len() + ids.len());
+    call.confirm_reply()?;
+    call.ensure_memory((claimed.len() + if read.no_ack { 0 } else { ids.len() }) * PENDING_BYTES)?;
     if !claimed.is_empty() {
         claimed.sort_unstable_by_key(|(id, ..)| *id);
         call.tx.stream_see(key, who, now, Some(now));
@@ -337,6 +356,7 @@ fn read_pending(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>, after: St
         });
     }
     call.reply.array_since(mark, count);
+    call.confirm_reply()?;
     call.tx.count_taken(u64::from(held.is_empty()));
     if seen != ConsumerState::Already {
         call.tx.stream_see(key, who, now, None);

@@ -28,6 +28,9 @@ mod release;
 
 use engine::spec::Spec;
 
+/// About the memory of one pending entry: in its group, for its consumer, and in the record.
+const PENDING_BYTES: usize = 96;
+
 /// The rows of this folder, file by file.
 pub(crate) static ROWS: &[&[Spec]] = &[
     entries::COMMANDS,

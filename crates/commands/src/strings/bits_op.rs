@@ -77,6 +77,17 @@ impl Combined {
         Combined { operation, seen: 0, first: Vec::new(), others: Vec::new(), longest_bytes: 0 }
     }
 
+    /// At most the memory that a string of `bytes` adds, or else [`Combined::finish`].
+    fn growth_bytes(&self, bytes: usize) -> usize {
+        let longest_bytes = self.longest_bytes.max(bytes);
+        let others_bytes = match self.operation {
+            BitOperation::And | BitOperation::Or | BitOperation::Xor | BitOperation::Not => 0,
+            BitOperation::Diff | BitOperation::Diff1 | BitOperation::AndOr => longest_bytes - self.others.len(),
+            BitOperation::One => longest_bytes - self.others.len() + self.first.len(),
+        };
+        longest_bytes - self.first.len() + others_bytes
+    }
+
     fn add(&mut self, string: &[u8]) {
         self.longest_bytes = self.longest_bytes.max(string.len());
         self.seen += 1;
@@ -118,8 +129,10 @@ impl Combined {
 
     fn finish(mut self) -> Vec<u8> {
         lengthen(&mut self.first, self.longest_bytes);
-        lengthen(&mut self.others, self.longest_bytes);
-        let Combined { operation, mut first, others, .. } = self;
+        let Combined { operation, mut first, mut others, longest_bytes, .. } = self;
+        if !matches!(operation, BitOperation::And | BitOperation::Or | BitOperation::Xor | BitOperation::Not) {
+            lengthen(&mut others, longest_bytes);
+        }
         match operation {
             BitOperation::And | BitOperation::Or | BitOperation::Xor => {}
             BitOperation::Not => first.iter_mut().for_each(|byte| *byte = !*byte),
@@ -136,15 +149,21 @@ pub(crate) fn bitop(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (word, target, sources) = (call.arg(1), call.arg(2), call.args.skip(3));
     let operation = BitOperation::parse(word).ok_or(Error::Syntax)?;
     operation.ensure_sources(word, sources.count())?;
-    let mut combined = Combined::new(operation);
+    let (mut combined, limit) = (Combined::new(operation), call.result_limit());
     read::each(&mut call.tx, sources.iter(), |string| {
         match string? {
             None => combined.add(b""),
-            Some(string) => combined.add(&string.bytes()),
+            Some(string) => {
+                limit.ensure_memory(combined.growth_bytes(string.bytes().len()))?;
+                combined.add(&string.bytes());
+            }
         }
         Ok(())
     })?;
+    limit.ensure_memory(combined.growth_bytes(0))?;
     let result = combined.finish();
+    // The key gets a copy. So does the record, unless it has no other change.
+    call.ensure_memory(result.len() * (1 + usize::from(call.tx.has_changes())))?;
     if result.is_empty() {
         if call.tx.delete(target) {
             call.notify(Event::Generic, "del", target);

@@ -144,12 +144,13 @@ pub(crate) fn lcs(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// Copies of both strings. An absent key counts as an empty string.
 fn strings(call: &mut Call<'_>) -> Result<(Vec<u8>, Vec<u8>), Error> {
     let keys = [call.arg(1), call.arg(2)];
-    let mut copies = Vec::with_capacity(keys.len());
+    let (mut copies, limit) = (Vec::with_capacity(keys.len()), call.result_limit());
     read::each(&mut call.tx, keys.into_iter(), |string| {
         let string = string.map_err(|stop| match stop {
             Stop::WrongType => Error::text("ERR The specified keys must contain string values"),
-            Stop::Spilled | Stop::Unreadable => stop.into(),
+            Stop::Spilled | Stop::Unreadable | Stop::NoMemory => stop.into(),
         })?;
+        limit.ensure_memory(string.map_or(0, |string| string.bytes().len()))?;
         copies.push(string.map_or_else(Vec::new, |string| string.bytes().to_vec()));
         Ok(())
     })?;

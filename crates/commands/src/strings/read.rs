@@ -123,7 +123,7 @@ pub(crate) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
         match tx.with_string(key, |string| put(reply, string)) {
             Ok(()) => {}
             Err(Stop::Spilled) => is_missing = true,
-            Err(Stop::Unreadable) => return Err(Error::Unreadable),
+            Err(stop @ (Stop::Unreadable | Stop::NoMemory)) => return Err(stop.into()),
             Err(Stop::WrongType) => put(reply, None),
         }
     }

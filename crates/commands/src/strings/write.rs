@@ -49,9 +49,10 @@ pub(crate) fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// Replies with the string at `key`, as GET does. If there is none, this counts as a miss and publishes the event.
 fn reply_with(call: &mut Call<'_>, key: &[u8]) -> Result<(), Error> {
     call.tx.report_misses(true);
+    call.draft_reply();
     read::put(&mut call.reply, call.tx.string_for_reply(key)?);
     call.tx.report_misses(false);
-    Ok(())
+    call.confirm_reply()
 }
 
 fn set_with_options(call: &mut Call<'_>) -> Result<Flow, Error> {

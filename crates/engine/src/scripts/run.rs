@@ -443,6 +443,7 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
     let own_seed = call.repeated_random().map(|seed| lua.replace_seed(seed));
     let start = (is_atomic && call.is_undoable()).then(|| call.savepoint());
     call.set_script(Some(is_atomic));
+    let is_draft = call.mode.checks().process;
     let mut within = Within {
         may_write,
         is_atomic,
@@ -460,7 +461,11 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
         call,
     };
     let run = Run { target, params, key_count };
-    let ended = lua.run(&run, &mut within, &mut Reply::new(reply, protocol));
+    // A small table can repeat a large string.
+    let mut result_memory = wire::reply_memory::ReplyMemory::default();
+    let mut result = Reply::new(reply, protocol).limited(&mut result_memory, is_draft);
+    let ended = lua.run(&run, &mut within, &mut result);
+    let is_complete = !result.is_refused();
     // Otherwise the scripts after two runs would draw the same numbers.
     own_seed.inspect(|seed| _ = lua.replace_seed(*seed));
     let has_written = within.has_written;
@@ -473,10 +478,15 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
     call.tx.set_db(db);
     call.set_script(None);
     let outcome = call.abort_cause().map_or_else(|| judge(call, ended, (kind, has_written), reply), Err);
-    match (&outcome, &start) {
-        (Ok(()), _) => call.reply.script_result(reply),
-        (Err(_), Some(start)) => call.roll_back(start),
-        (Err(_), None) => {}
+    let outcome = outcome.and_then(|()| {
+        if !is_complete {
+            return Err(crate::room::EXHAUSTED);
+        }
+        call.reply.script_result(reply, is_draft);
+        if call.reply.is_refused() { Err(crate::room::NO_MEMORY) } else { Ok(()) }
+    });
+    if let (Err(_), Some(start)) = (&outcome, &start) {
+        call.roll_back(start);
     }
     if let Some(start) = start {
         call.release_savepoint(start);

@@ -24,6 +24,14 @@ impl Tx<'_> {
         }
     }
 
+    /// The hash at `key`, after [`Tx::hash`] found it in this transaction. Counts no access.
+    pub fn hash_loaded(&self, key: &[u8]) -> Option<&Hash> {
+        match self.entry(self.peek_resident(key)?).stored() {
+            Stored::Boxed(Value::Hash(hash)) => Some(hash),
+            _ => None,
+        }
+    }
+
     /// Sets fields of the hash at `key`, which is created if absent. Returns how many fields are new.
     ///
     /// # Errors

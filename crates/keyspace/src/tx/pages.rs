@@ -55,6 +55,35 @@ impl Tx<'_> {
         maps.map(|map| map.bytes_of(count)).sum()
     }
 
+    /// The number of elements of the value at `key`, and at most the bytes of their copies. A value without elements counts as one.
+    /// `None` if it is absent, inline, spilled or paged.
+    pub fn resident_size(&self, key: &[u8]) -> Option<(usize, usize)> {
+        Some(match self.boxed(key).filter(|value| !value.is_paged())? {
+            Value::Hash(hash) => (hash.len(), hash.bytes()),
+            Value::Set(set) => (set.len(), set.bytes()),
+            Value::SortedSet(set) => (set.len(), set.bytes()),
+            Value::List(list) => (list.len(), list.expanded_bytes()),
+            value => (1, value.bytes()),
+        })
+    }
+
+    /// As the bytes of [`Tx::resident_size`], without the table of a hash, set or sorted set.
+    ///
+    /// # Cost
+    /// A walk over the elements.
+    pub fn resident_text_bytes(&self, key: &[u8]) -> usize {
+        /// The length of an element, and its score or the length of its value.
+        const FRAME_BYTES: usize = 10;
+        match self.boxed(key).filter(|value| !value.is_paged()) {
+            Some(Value::Hash(hash)) => {
+                hash.iter().map(|field| field.name.len() + field.value.len() + FRAME_BYTES).sum()
+            }
+            Some(Value::Set(set)) => set.iter().map(|member| member.len() + FRAME_BYTES).sum(),
+            Some(Value::SortedSet(set)) => set.iter().map(|scored| scored.member.len() + FRAME_BYTES).sum(),
+            _ => self.resident_size(key).map_or(0, |(_, bytes)| bytes),
+        }
+    }
+
     /// The size of the set or sorted set at `key`, if it is not spilled; otherwise 0.
     pub fn member_count(&self, key: &[u8]) -> usize {
         match self.boxed(key) {

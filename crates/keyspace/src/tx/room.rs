@@ -1,11 +1,14 @@
 //! Keeps a transaction that reads many values or pages from having them all in memory. No other thread can free them while it has
 //! their locks.
 
-use super::Tx;
+use super::{Stop, Tx};
 use crate::partition::PageCursor;
 
 /// Pages are evicted for this many batches beyond what the transaction has read, so that it need not evict after each step.
 const SPARE_BATCHES: usize = 16;
+
+/// Reads take this much memory between two measurements of the process.
+const UNMEASURED_BYTES_MAX: usize = 4 << 20;
 
 /// The hand of the clock that evicts the pages of the locked partitions.
 #[derive(Default)]
@@ -17,6 +20,39 @@ pub(super) struct Eviction {
 }
 
 impl Tx<'_> {
+    /// Sets the function that tells whether the process has memory for some bytes. With one, a read from disk can fail with
+    /// [`Stop::NoMemory`].
+    #[inline]
+    pub fn limit_reads(&mut self, has_room: Option<fn(usize) -> bool>) {
+        self.has_room = has_room;
+    }
+
+    /// Checks a read from disk that takes `bytes` of memory, unless it follows a change that cannot be undone.
+    pub(super) fn ensure_room_to_read(&mut self, bytes: usize) -> Result<(), Stop> {
+        let Some(has_room) = self.has_room else { return Ok(()) };
+        let rare = self.rare();
+        rare.unmeasured_bytes += bytes;
+        if rare.unmeasured_bytes <= UNMEASURED_BYTES_MAX {
+            return Ok(());
+        }
+        let has_changes = self.has_changes();
+        if (has_changes && self.undo_memory.is_none()) || has_room(bytes.max(UNMEASURED_BYTES_MAX + 1)) {
+            self.rare().unmeasured_bytes = 0;
+            return Ok(());
+        }
+        // A handler that has begun to change its keys may ignore the error.
+        self.rare().has_skipped_change |= has_changes;
+        Err(Stop::NoMemory)
+    }
+
+    /// The memory that the commit takes beyond the changes, and the capacity that their buffers add if the changes grow by `bytes`.
+    pub fn commit_memory(&self, bytes: usize) -> (usize, usize) {
+        let buffers = || self.parts.iter().filter(|part| part.effect_count != 0).map(|part| &part.effects);
+        let copied_bytes = if 1 < buffers().count() { self.changed_bytes() } else { 0 };
+        let full = buffers().filter(|buffer| buffer.capacity() < buffer.len() + bytes);
+        (copied_bytes, full.map(Vec::capacity).max().unwrap_or(0))
+    }
+
     /// Whether the [headroom](values::headroom) is used up.
     #[inline]
     pub fn is_short_of_memory(&self) -> bool {
@@ -49,6 +85,14 @@ impl Tx<'_> {
             self.evict_pages(grown_bytes + SPARE_BATCHES * batch_bytes);
             self.rare().eviction.page_bytes = Some(self.page_bytes());
         }
+    }
+
+    /// Evicts the pages of the locked partitions, and uses up the headroom, so that few pages stay in memory until the node renews it.
+    #[cold]
+    pub fn give_up_pages(&mut self) {
+        self.last = None;
+        self.evict_pages(self.page_bytes());
+        self.keyspace.headroom.use_up();
     }
 
     /// Heap bytes of the resident pages of the locked partitions.

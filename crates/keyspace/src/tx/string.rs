@@ -69,7 +69,7 @@ impl Tx<'_> {
     /// The whole string at `key`. A paged one is copied; see [`Tx::string_range`].
     ///
     /// # Errors
-    /// `WrongType` when the key holds something else; `Spilled`; `Unreadable`.
+    /// `WrongType` when the key holds something else; `Spilled`; `Unreadable`; `NoMemory`.
     #[inline]
     pub fn string(&mut self, key: &[u8]) -> Result<Option<Str<'_>>, Stop> {
         Ok(self.string_for_reply(key)?.map(ReplyString::as_str))
@@ -164,6 +164,13 @@ impl Tx<'_> {
 
     fn read_paged(&mut self, found: FoundKey, range: Range<usize>) -> Result<Vec<u8>, Stop> {
         self.await_pages(found, &range)?;
+        let length = self.paged_string(found).map_or(0, PagedBytes::length);
+        if READ_AHEAD_BYTES_MAX < range.len() {
+            let bytes = range.end.min(length).saturating_sub(range.start);
+            self.ensure_room_to_read(bytes)?;
+            // Otherwise the pages could stay in memory beside their copy.
+            self.keyspace.headroom.take(bytes);
+        }
         self.paged_string(found).expect("the caller has checked it").read(range)
     }
 

@@ -122,7 +122,8 @@ impl HashChange<'_> {
 
 /// Removes `field` if it has expired. Returns whether it had.
 fn drop_expired(hash: &mut Hash, field: &[u8], now: TimeMs) -> bool {
-    let expired = hash.has_expiries() && hash.get(field).is_some_and(|field| field.expires.is_some_and(|at| at <= now));
+    let expired =
+        hash.has_expiries() && hash.with_field(field, |field| field.expires).flatten().is_some_and(|at| at <= now);
     if expired {
         hash.remove(field);
     }

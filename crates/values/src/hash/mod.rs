@@ -171,6 +171,15 @@ impl Hash {
         }
     }
 
+    /// Calls `read` with a field. Unlike [`Hash::get`], this keeps no copy of a paged one, so use it for many fields.
+    #[inline]
+    pub fn with_field<R>(&self, field: &[u8], read: impl FnOnce(Field<'_>) -> R) -> Option<R> {
+        match &self.form {
+            Form::Paged(paged) => paged.with_field(field, read),
+            Form::Compact(_) | Form::Large(_) => self.get(field).map(read),
+        }
+    }
+
     /// Sets value and expiry of a field. Returns whether the field is new.
     ///
     /// # Cost

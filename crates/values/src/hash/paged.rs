@@ -83,6 +83,10 @@ impl Paged {
         self.fields.find(name).map(field_of)
     }
 
+    pub(crate) fn with_field<R>(&self, name: &[u8], read: impl FnOnce(Field<'_>) -> R) -> Option<R> {
+        self.fields.with_value(name, |stored| read(field_of((name, stored))))
+    }
+
     /// Returns whether the field is new.
     pub(crate) fn set(&mut self, name: &[u8], value: &[u8], expires: Option<TimeMs>) -> bool {
         self.schedule(name, expires);
@@ -99,9 +103,9 @@ impl Paged {
     }
 
     pub(crate) fn set_expiry(&mut self, name: &[u8], expires: Option<TimeMs>) -> bool {
-        let Some(field) = self.get(name) else { return false };
-        if field.expires != expires {
-            let value = field.value.to_vec();
+        let changed = self.with_field(name, |field| (field.expires != expires).then(|| field.value.to_vec()));
+        let Some(changed) = changed else { return false };
+        if let Some(value) = changed {
             self.set(name, &value, expires);
         }
         true
@@ -109,7 +113,7 @@ impl Paged {
 
     /// Updates `expiries` for a field that is about to get this expiry.
     fn schedule(&mut self, name: &[u8], after: Option<TimeMs>) {
-        let before = self.next_expiry.and_then(|_| self.get(name)?.expires);
+        let before = self.next_expiry.and_then(|_| self.with_field(name, |field| field.expires)?);
         if before == after {
             return;
         }
