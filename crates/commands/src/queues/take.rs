@@ -1,6 +1,8 @@
 //! GETJOB gives jobs to a worker, QPEEK only shows them.
 //!
 //! A job that a worker got is leased: if it is neither acknowledged nor returned in time, the next worker gets it.
+//!
+//! GETJOB returns fewer jobs than COUNT if more do not fit in memory. An error would not help: the worker would ask again.
 
 use super::finish::hold_key;
 use super::{EXPIRED_MAX, OVERDUE_MAX, ROW, is_current};
@@ -20,6 +22,9 @@ use wire::reply::Reply;
 
 /// Options of GETJOB with an operand.
 const OPTIONS: &[(&str, u8)] = &[("TIMEOUT", 1), ("COUNT", 1), ("WORKER", 1), ("LEASE", 1)];
+
+/// About the memory for giving out one job, apart from its body and the names: its lease, the effect, and the lists of this file.
+const JOB_BYTES: usize = 256;
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
@@ -140,10 +145,14 @@ fn take(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// Gives out the next jobs of a queue. Returns whether there were any.
 pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Result<bool, Error> {
-    let now = call.now();
+    let (now, may_do_less, limit) = (call.now(), call.may_do_less(), call.result_limit());
     let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().is_delivery_paused()) else {
         return Ok(false);
     };
+    let job_bytes = JOB_BYTES + 2 * key.len() + take.worker.len();
+    let wanted_count = take.count.min(queue.len());
+    let count_max = fitting_count(wanted_count, may_do_less, |count| Ok(count * job_bytes))?;
+    limit.ensure_memory(count_max * job_bytes)?;
     let mut taken = Vec::new();
     let mut expired_count = 0;
     for job in queue.waiting_jobs().filter_map(|number| queue.job(number)) {
@@ -161,7 +170,7 @@ pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Res
         let held = job.options.key.zip(job.options.hold_ms).filter(|_| until.is_none());
         let held = held.map(|(name, hold_ms)| (name.to_vec(), hold_ms));
         taken.push(Taken { number: job.number, attempts: job.attempts() + 1, held, until });
-        if taken.len() == take.count {
+        if taken.len() == count_max {
             break;
         }
     }
@@ -171,8 +180,15 @@ pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Res
     if call.ends_probe() {
         return Ok(true);
     }
-    let numbers: Vec<JobNumber> = taken.iter().map(|job| job.number).collect();
+    let mut numbers: Vec<JobNumber> = taken.iter().map(|job| job.number).collect();
+    let count = fitting_count(numbers.len(), may_do_less, |count| {
+        Ok(count * job_bytes + body_memory(call, key, &numbers[..count])?)
+    })?;
+    numbers.truncate(count);
+    taken.truncate(count);
+    call.draft_reply();
     write_jobs(call, key, &numbers, take.has_counters)?;
+    call.confirm_reply()?;
     // If a loss of power undoes the lease, the job runs again, as it may at any time. A job that may not run again, and
     // counters, must not be shown before they are safe.
     if !take.has_counters && taken.iter().all(|job| job.until.is_some()) {
@@ -193,6 +209,26 @@ pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Res
         }
     }
     Ok(true)
+}
+
+/// The memory for reading the bodies of these jobs, and for their copies in a reply.
+fn body_memory(call: &mut Call<'_>, key: &[u8], numbers: &[JobNumber]) -> Result<usize, Error> {
+    let (bytes, spilled_bytes) = call.tx.queue_body_bytes(key, numbers)?;
+    Ok(spilled_bytes + bytes * call.reply.copy_count())
+}
+
+/// Returns `count` if the process has the memory for that many jobs. Otherwise returns fewer, but at least one, and leaves half of the
+/// memory to other workers.
+fn fitting_count(
+    mut count: usize,
+    may_do_less: bool,
+    mut bytes_of: impl FnMut(usize) -> Result<usize, Error>,
+) -> Result<usize, Error> {
+    let mut factor = 1;
+    while 1 < count && may_do_less && !budget::has_room(factor * bytes_of(count)?) {
+        (count, factor) = (count / 2, 2);
+    }
+    Ok(count)
 }
 
 /// Writes jobs that are there.
@@ -235,6 +271,8 @@ fn peek(call: &mut Call<'_>) -> Result<Flow, Error> {
         numbers.reverse();
         numbers.truncate(wanted);
     }
+    let bytes = body_memory(call, key, &numbers)?;
+    call.ensure_memory(bytes)?;
     write_jobs(call, key, &numbers, false)?;
     Ok(Flow::Done)
 }

@@ -3,7 +3,7 @@
 //! Before calling a function that changes a queue, the same transaction must have called [`Tx::queue`] for the key and
 //! found a queue or nothing.
 
-use super::shared_bodies::find_shared_body;
+use super::shared_bodies::{body_name, find_shared_body};
 use super::{Stop, Tx};
 use crate::index::entry::Stored;
 use crate::partition::Partition;
@@ -144,6 +144,41 @@ impl Tx<'_> {
             Some(Stored::Boxed(Value::Queue(queue))) => Ok(Some((queue, bodies))),
             _ => unreachable!("the queue was just found"),
         }
+    }
+
+    /// At most the size of the bodies of these jobs, and the part of it that is spilled. Reads no body.
+    ///
+    /// # Errors
+    /// As [`Tx::queue`].
+    pub fn queue_body_bytes(&mut self, key: &[u8], wanted: &[JobNumber]) -> Result<(usize, usize), Stop> {
+        let Some(queue) = self.queue(key)? else { return Ok((0, 0)) };
+        let (mut bytes, mut apart, mut shared) = (0, Vec::new(), Vec::new());
+        for job in wanted.iter().filter_map(|number| queue.job(*number)) {
+            match (job.options.shared_body, job.body) {
+                (Some(id), _) => shared.push(id),
+                (None, Body::In(string)) if apart.last() == Some(&string) => {}
+                (None, Body::In(string)) => apart.push(string),
+                (None, Body::Here(body)) => bytes += body.len(),
+            }
+        }
+        let last = if shared.is_empty() { 0 } else { self.lock_last_partition() };
+        let part = self.part_of(key);
+        let db = bodies_db(self.parts[part].guard.physical(self.db));
+        let mut spilled_bytes = 0;
+        let mut add = |part, name: &[u8]| {
+            let Some((found, entry)) = self.peek_at(part, db, name) else { return };
+            let string_bytes =
+                if let Stored::Boxed(value) = entry.stored() { value.bytes() } else { entry.value_bytes() };
+            bytes += string_bytes;
+            spilled_bytes += if found.is_spilled { string_bytes } else { 0 };
+        };
+        for string in apart {
+            add(part, &string.string_name());
+        }
+        for id in shared {
+            add(last, &body_name(id));
+        }
+        Ok((bytes, spilled_bytes))
     }
 
     /// Adds a job with a number from [`Tx::next_job`]. Creates the queue if absent. If the job has a
