@@ -6,6 +6,7 @@
 //! | `range.rs`      | ZRANGE, ZCOUNT, ZREMRANGEBYSCORE: members between two bounds |
 //! | `bounds.rs`     | bounds as clients write them                                 |
 //! | `pop.rs`        | ZPOPMIN, ZPOPMAX, ZMPOP                                      |
+//! | `removal.rs`    | removes a range of members, for `range.rs` and `pop.rs`      |
 //! | `blocking.rs`   | BZPOPMIN, BZPOPMAX, BZMPOP: wait for members                 |
 //! | `combine.rs`    | ZUNION, ZINTER, ZDIFF and their STORE forms                  |
 //! | `walk.rs`       | ZSCAN, ZRANDMEMBER                                           |
@@ -24,6 +25,7 @@ pub mod geo_search;
 mod geo_shape;
 pub mod pop;
 pub mod range;
+mod removal;
 pub mod scores;
 pub mod walk;
 

@@ -1,10 +1,10 @@
 //! Sorted sets: removes the members with the lowest or highest scores. Waiting for members is in `blocking.rs`.
 //!
-//! The journal records the names of the removed members, so a replay does not search for them again.
+//! The journal records the outcome (`removal.rs`), so a replay does not search for the members again.
 //!
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
-use crate::sorted_sets::gathered::Gathered;
+use crate::sorted_sets::removal::Removal;
 use crate::sorted_sets::scores::READ;
 use base::number::parse_i64;
 use engine::call::{Call, Flow};
@@ -87,23 +87,18 @@ pub(crate) fn take(
 ) -> Result<(), Error> {
     let ranks_among = |len: usize| if direction == Direction::Ascending { 0..count } else { len - count..len };
     call.ensure_loadable(key, count)?;
+    call.draft_reply();
     let Some(set) = call.tx.sorted_set(key)?.filter(|_| 0 < count) else { return Ok(()) };
-    let ranks = ranks_among(set.len());
-    let mut gathered = Gathered::default();
-    set.each(ranks, direction, |scored @ Scored { member, score }| {
+    let len = set.len();
+    let removal = Removal::of(set, ranks_among(len), direction, |Scored { member, score }| {
         if in_pairs {
             call.reply.array(2);
         }
         call.reply.bulk(member);
         call.reply.double(score);
-        gathered.push(scored);
     });
-    if count == set.len() {
-        call.tx.take_all(key, count);
-    } else {
-        call.ensure_room(gathered.effect_bytes())?;
-        call.tx.sorted_set_remove(key, gathered.names())?;
-    }
+    call.confirm_reply()?;
+    removal.apply(call, key, len)?;
     let name = if direction == Direction::Ascending { "zpopmin" } else { "zpopmax" };
     call.notify(Event::SortedSet, name, key);
     call.notify_if_gone(key);

@@ -5,7 +5,7 @@
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
 use crate::sorted_sets::bounds::{Bounds, By, Limit};
-use crate::sorted_sets::gathered::Gathered;
+use crate::sorted_sets::removal::{Removal, try_replace};
 use crate::sorted_sets::scores::READ;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
@@ -245,6 +245,10 @@ fn range_store(call: &mut Call<'_>) -> Result<Flow, Error> {
         let ranks = limit.of(bounds.ranks(set, direction), direction);
         count = ranks.len();
         result_limit.ensure(set.paged_bytes(count))?;
+        if set.paged().is_none() && budget::UNMEASURED_BYTES_MAX < set.bytes() {
+            let members = set.walk(ranks.clone(), Direction::Ascending);
+            result_limit.ensure_memory(members.map(|scored| scored.member.len() + size_of::<f64>()).sum())?;
+        }
         set.encode_ranks(ranks, &mut image);
     }
     store(call, target, count, &image, "zrangestore")
@@ -260,6 +264,8 @@ pub(crate) fn store(
     event: &'static str,
 ) -> Result<Flow, Error> {
     call.ensure_room(target.len() + image.len())?;
+    // The members are copied into the record, and into the new set.
+    call.ensure_memory(2 * image.len() + count * engine::room::MEMBER_BYTES)?;
     if 0 < count {
         call.tx.put_image(target, Kind::SortedSet, image, None);
         call.notify(Event::SortedSet, event, target);
@@ -278,15 +284,13 @@ fn remove(call: &mut Call<'_>, by: By, event: &'static str) -> Result<Flow, Erro
         return Ok(Flow::Done);
     };
     let ranks = bounds.ranks(set, Direction::Ascending);
-    let count = ranks.len();
-    if count == set.len() {
+    let (count, len) = (ranks.len(), set.len());
+    if count == len {
         call.tx.take_all(key, count);
-    } else {
+    } else if count <= len / 2 || !try_replace(call, key, &ranks)? {
+        let set = call.tx.sorted_set_loaded(key).expect("it was found above");
         limit.ensure(set.paged_bytes(count))?;
-        let mut gathered = Gathered::default();
-        set.each(ranks, Direction::Ascending, |scored| _ = gathered.push(scored));
-        call.ensure_room(gathered.effect_bytes())?;
-        call.tx.sorted_set_remove(key, gathered.names())?;
+        Removal::of(set, ranks, Direction::Ascending, |_| {}).apply(call, key, len)?;
     }
     if 0 < count {
         call.notify(Event::SortedSet, event, key);
