@@ -102,6 +102,8 @@ pub(crate) struct Memory {
     lacks_victims: AtomicBool,
     weighs: AtomicBool,
     refusing: AtomicBool,
+    /// Whether the last check found the process nearly out of memory, and the data above its limit.
+    is_exhausted: AtomicBool,
     throttling: AtomicBool,
     sweep: Mutex<Sweep>,
     /// Keeps two threads from evicting for the same excess. It is taken after the partition's lock.
@@ -128,6 +130,7 @@ impl Memory {
             lacks_victims: AtomicBool::new(false),
             weighs: AtomicBool::new(false),
             refusing: AtomicBool::new(false),
+            is_exhausted: AtomicBool::new(false),
             throttling: AtomicBool::new(false),
             sweep: Mutex::default(),
             eviction: Mutex::default(),
@@ -174,10 +177,21 @@ impl Memory {
         self.transfer_bytes.load(Ordering::Relaxed)
     }
 
+    /// The limit, with a lower threshold for refusals while the process is nearly out of memory. The data can take much more memory than it
+    /// counts, above all under `ulimit -d`.
+    fn limit_in_force(&self) -> MemoryLimit {
+        let mut limit = *self.limit.read();
+        if self.is_exhausted.load(Ordering::Relaxed) {
+            limit.refusal_bytes = limit.refusal_bytes.min(limit.spill_bytes() + limit.slack_bytes());
+        }
+        limit
+    }
+
     /// Why writes are refused, if they are.
     #[cold]
     pub(crate) fn refusal(&self) -> keyspace::Shortage {
-        if self.limit.read().policy == MemoryPolicy::Spill {
+        let limit = self.limit_in_force();
+        if limit.policy == MemoryPolicy::Spill || limit.is_beyond_refusal(self.used_bytes.load(Ordering::Relaxed)) {
             keyspace::Shortage::KeyMemory
         } else {
             keyspace::Shortage::MaxMemory
@@ -237,7 +251,7 @@ impl Node {
 
     /// The memory limit in force. During an import nothing is evicted, because the source decides what to delete.
     pub fn memory_limit(&self) -> MemoryLimit {
-        let limit = *self.memory.limit.read();
+        let limit = self.memory.limit_in_force();
         let may_go = limit.policy == MemoryPolicy::Spill || !self.keyspace.keeps_expired();
         // The limit throttles writers, so it stays above the target, which large requests lower abruptly.
         let resident_bytes_max =
@@ -397,6 +411,8 @@ impl Node {
         self.spill_blobs();
         self.continue_paging();
         self.follow_share();
+        let is_over = 0 < excess_over(self.memory_limit().spill_bytes(), self.memory_used_bytes().0);
+        self.memory.is_exhausted.store(is_over && crate::process_memory::is_exhausted(), Ordering::Relaxed);
         let limit = self.memory_limit();
         let mut used = self.measure_memory();
         let excess = excess_over(limit.data_bytes_max(), self.data_bytes());

@@ -44,7 +44,8 @@ pub struct MemoryLimit {
     pub lfu_log_factor: u32,
     /// `lfu-decay-time`, minutes.
     pub lfu_decay_minutes: u32,
-    /// Under `Spill`, writes are refused while more than this, and than `bytes_max`, cannot be spilled; 0 if they never are.
+    /// Under every policy, writes are refused while more than this, and than [`MemoryLimit::spill_bytes`], cannot be spilled; 0 if they
+    /// never are.
     pub refusal_bytes: u64,
     /// The size at which the pages of a collection are split.
     pub page_bytes_max: u32,
@@ -102,7 +103,7 @@ impl MemoryLimit {
     }
 
     pub(crate) fn is_beyond_refusal(&self, used: u64) -> bool {
-        self.policy == MemoryPolicy::Spill && 0 < self.refusal_bytes && self.refusal_bytes.max(self.bytes_max) < used
+        0 < self.refusal_bytes && self.refusal_bytes.max(self.spill_bytes()) < used
     }
 
     /// The parameters of the use counter, under an LFU policy.

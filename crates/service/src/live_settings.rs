@@ -270,12 +270,12 @@ pub fn memory_limit(settings: &Settings) -> MemoryLimit {
         0 if policy == MemoryPolicy::Spill => part(DERIVED_PERCENT),
         configured => configured,
     };
-    let refusal_bytes = part(REFUSAL_PERCENT);
+    // If the process has memory for `maxmemory`, Redis's policies act first.
+    let acts_first = policy != MemoryPolicy::Spill && bytes_max <= usable_bytes();
     MemoryLimit {
         bytes_max,
         resident_bytes_max: bytes_max.clamp(part(DERIVED_PERCENT), part(RESIDENT_PERCENT_MAX)).min(*MAPPABLE_BYTES),
-        // With a configured limit near or above that, the keys may rely on swap space.
-        refusal_bytes: if bytes_max <= refusal_bytes / 6 * 5 { refusal_bytes } else { 0 },
+        refusal_bytes: part(REFUSAL_PERCENT).max(if acts_first { bytes_max } else { 0 }),
         page_bytes_max: settings.number(PAGE_BYTES) as u32,
         policy,
         samples: settings.eviction_samples() as u32,
