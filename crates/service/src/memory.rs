@@ -44,6 +44,9 @@ const SHORTAGE_TIME: Duration = Duration::from_secs(1);
 /// Undo logs leave this part of the usable memory free, for their next step and for the rollback.
 const UNDO_MARGIN_DIVISOR: u64 = 16;
 
+/// A large allocation leaves room for this part of the data in memory.
+const SPILLING_DIVISOR: u64 = 8;
+
 /// With this little data, a worker returns its free memory without a noticeable delay.
 const SMALL_DATA_BYTES_MAX: u64 = 128 << 20;
 
@@ -105,7 +108,8 @@ pub(crate) fn has_room_for_undo(server: &Server, bytes: u64, capacity_bytes: u64
 
 /// See [`budget::has_room_to_grow`].
 fn has_room_to_grow(server: &Server, bytes: u64, capacity_bytes: u64) -> bool {
-    let shortage = || node::process_memory::missing_bytes(bytes);
+    // The data may grow by this much while it spills, because pages are made before their value is freed.
+    let shortage = || node::process_memory::missing_bytes(bytes.saturating_add(data_bytes(server) / SPILLING_DIVISOR));
     let has_room = node::process_memory::can_map(bytes.saturating_add(capacity_bytes))
         && match shortage() {
             0 => true,
