@@ -225,6 +225,23 @@ def test_a_blob_file_stays_if_it_is_the_only_copy_or_may_be_intact(start_cluster
     assert get_blob(node) == BLOB
 
 
+def test_the_only_copy_of_a_blob_file_leaves_the_quarantine_when_the_disk_recovers(cluster):
+    node = cluster.follower()
+    blocks = restart_with_bad_blocks(node)
+    path = put_blob(cluster.leader(), node)
+    others = [other for other in cluster.nodes if other is not node]
+    copies = [other.dir / path.relative_to(node.dir) for other in others]
+    wait_until(lambda: all(copy.exists() for copy in copies), "every member has the file")
+    blocks.add(path, len(BLOB) // 2)
+    for copy in copies:
+        copy.unlink()
+    scrub(node)
+    assert quarantined(node) and get_blob(node) != BLOB
+    blocks.clear()
+    wait_until(lambda: not quarantined(node), "the file leaves the quarantine")
+    assert get_blob(node) == BLOB
+
+
 @pytest.mark.elections
 def test_a_member_is_replaced_for_a_key_file_only_if_the_disk_cannot_read_it(start_cluster):
     cluster = start_cluster(COLD_FLAGS)

@@ -495,6 +495,28 @@ impl Store {
         self.ids_in(BAD_DIR)
     }
 
+    /// Opens a file in quarantine. `None` if another copy has replaced it.
+    ///
+    /// # Errors
+    /// As [`Store::open_here`].
+    pub fn open_quarantined(&self, id: BlobFileId) -> Result<Option<BlobFile>, ReadError> {
+        if self.is_settled(id)? { Ok(None) } else { self.open_at(id, &format!("{BAD_DIR}/{id}")).map(Some) }
+    }
+
+    /// Undoes [`Store::quarantine`], unless another copy has replaced the file. Returns whether it has. The caller must have verified
+    /// every block.
+    ///
+    /// # Errors
+    /// A system call failed.
+    pub fn reinstate(&self, id: BlobFileId) -> io::Result<bool> {
+        let _moves = self.moves.lock();
+        if self.is_settled(id)? || !found(self.disk.rename(&format!("{BAD_DIR}/{id}"), &settled_path(id)))? {
+            return Ok(false);
+        }
+        self.state.lock().moved.extend([settled_dir(id.0[0]), BAD_DIR.to_owned()]);
+        Ok(true)
+    }
+
     /// Number of damaged files that were quarantined since startup.
     pub fn quarantined_count(&self) -> u64 {
         self.quarantined_count.load(Ordering::Relaxed)

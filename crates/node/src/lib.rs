@@ -31,6 +31,7 @@
 //! | `memory_limit`   | its settings and thresholds                                           |
 //! | [`scrub`]        | verifies all blob files once in 30 days                               |
 //! | `journal_scrub`  | the same for segments and checkpoints                                 |
+//! | `scrub_quarantine` | puts quarantined blob files back when they can be read again        |
 //! | `rounds`         | counts the requests for a scrub or a compaction                       |
 //! | [`writers`]      | the threads that write uploads                                        |
 //! | [`split`]        | splits a new shard off this one                                       |
@@ -75,6 +76,7 @@ pub mod repair;
 mod replayer;
 mod rounds;
 pub mod scrub;
+mod scrub_quarantine;
 pub mod split;
 pub mod staged;
 pub mod stored_share;

@@ -9,10 +9,11 @@
 //! A damaged file moves to `blobs/bad`. A member of a cluster fetches it again. On a single node, every read of its blob
 //! then fails, and the operator decides what to do with the file.
 //!
-//! Deliberately not here: the journal (`journal_scrub.rs`), and `larder check`, which reads everything at once.
+//! Deliberately not here: the journal (`journal_scrub.rs`), files in quarantine (`scrub_quarantine.rs`), and `larder check`, which reads everything at once.
 
 use crate::node::Node;
 use crate::rounds::{Round, Rounds};
+use crate::scrub_quarantine::QuarantineCheck;
 use base::BlobFileId;
 use blobs::{BLOCK_BYTES, BlobFile, ReadError};
 use env::{Clock, ReadMode};
@@ -51,6 +52,7 @@ struct State {
     open: Option<(BlobFile, u64)>,
     block: Vec<u8>,
     turned_ns: u64,
+    quarantine: QuarantineCheck,
 }
 
 impl Node {
@@ -77,6 +79,9 @@ impl Node {
 
     /// Reads the next block. Returns false if nothing is due.
     fn scrub_block(&self, state: &mut State) -> io::Result<bool> {
+        if state.quarantine.step(&self.blobs.store, state.turned_ns, &mut state.block)? {
+            return Ok(true);
+        }
         let Some((file, index)) = &mut state.open else { return self.scrub_next(state) };
         let (id, read) = (file.id(), file.read_block(*index, &mut state.block, ReadMode::Wait));
         *index += 1;
@@ -114,7 +119,12 @@ impl Node {
     /// Lists the next directory with files for a requested round. Returns false if there is none.
     fn list_requested(&self, state: &mut State) -> io::Result<bool> {
         let rounds = &self.blobs.scrub.rounds;
-        state.round = state.round.take().or_else(|| Some((rounds.next()?, 0..=u8::MAX)));
+        if state.round.is_none()
+            && let Some(round) = rounds.next()
+        {
+            state.round = Some((round, 0..=u8::MAX));
+            state.quarantine.request();
+        }
         let Some((round, dirs)) = &mut state.round else { return Ok(false) };
         for dir in dirs {
             state.ids = self.blobs.store.settled_ids(dir)?;

@@ -347,9 +347,11 @@ pub(crate) async fn send_request(
     Ok((stream, reply))
 }
 
-/// Quarantines a file that another member has asked for, if the error is damage. Returns the error.
+/// Quarantines a file that another member has asked for, if its checksum is wrong. Returns the error.
+///
+/// A file that the disk cannot read stays. The other member lacks it, so this may be the only copy, and that member would give up.
 pub(crate) fn quarantine(store: &Store, id: BlobFileId, error: ReadError) -> io::Error {
-    if error.is_damage(true)
+    if error.is_damage(false)
         && let Ok(Some(path)) = store.quarantine(id)
     {
         tracing::error!(%error, path, "a blob file is damaged; it will be restored from another member");
