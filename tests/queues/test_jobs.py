@@ -260,3 +260,12 @@ def test_pydisque_works(server):
 
 def test_thunk_disque_works(server):
     subprocess.run([*node_program("disque.js"), str(server.port)], check=True)
+
+
+@pytest.mark.long
+def test_many_jobs_that_are_due_at_once_are_all_queued(server):
+    """Each batch of the timer must not look at all the others. That would take many minutes."""
+    add = "for i = 1, 50000 do redis.call('ADDJOB', KEYS[1], 'body', 0, 'AT', ARGV[1]) end"
+    due_ms = int(time.time() + 10) * 1000
+    assert [server.call("EVAL", add, 1, "queue", due_ms) for _ in range(8)] == [None] * 8
+    wait_until(lambda: server.call("QLEN", "queue") == 400_000, "all jobs are queued")

@@ -47,7 +47,8 @@ impl Node {
                     soonest = Some(soonest.map_or(due.0, |soonest| soonest.min(due.0)));
                     break;
                 }
-                if self.journal.is_short_of_room() {
+                // Many deadlines can be due at once, and a stop waits for this thread.
+                if self.journal.is_short_of_room() || self.is_stopping() {
                     return RETRY_AFTER;
                 }
                 let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };

@@ -34,12 +34,13 @@ impl Queue {
         job.options.dead_to.unwrap_or(&self.dead_to)
     }
 
-    /// At most `limit` dead jobs that are due to move to their dead-letter queue.
+    /// The dead jobs that are due to move to their dead-letter queue, among the first `limit` timers. Those are the ones that
+    /// [`Queue::put_overdue`] skips. A search of all due timers for each batch would take quadratic time.
     pub fn leaving(&self, now: TimeMs, limit: usize) -> impl Iterator<Item = Job<'_>> {
-        let due = self.times.iter().take_while(move |(at, _)| *at <= now);
+        let due = self.times.iter().take_while(move |(at, _)| *at <= now).take(limit);
         let jobs =
             due.filter_map(|(_, timer)| if let Timer::StateChange(number) = timer { self.job(*number) } else { None });
-        jobs.filter(|job| matches!(job.state, JobState::Leaving(_))).take(limit)
+        jobs.filter(|job| matches!(job.state, JobState::Leaving(_)))
     }
 
     /// Writes at most `limit` expiries of jobs and as many other changes that are due at `now`, as effects on the queue `key`. Returns how many are due.
