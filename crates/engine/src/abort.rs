@@ -19,6 +19,7 @@ use crate::nested::{Observer, Origin};
 use crate::quotas::databases::Writes;
 use crate::refuse;
 use crate::reserve::{LARGE_BYTES, claim_of};
+use crate::room::EXHAUSTED;
 use crate::run::Resolved;
 use crate::spec::{Flags, Group, Scope};
 use base::DbId;
@@ -253,7 +254,8 @@ impl Call<'_> {
     pub(crate) fn note_failure(&mut self, resolved: Option<Resolved>, error: &Error, origin: Origin) {
         self.note_damage(error);
         // At `client-output-buffer-limit`, Redis runs the whole transaction and then closes the connection.
-        let is_limit = error.limit().is_some_and(|limit| limit != Limit::Memory || !self.reply.is_over_output_limit());
+        let goes_on = self.reply.is_over_output_limit() && error.reply() != EXHAUSTED.reply();
+        let is_limit = error.limit().is_some_and(|limit| limit != Limit::Memory || !goes_on);
         let args = self.args;
         let Some(undo) = self.undo().filter(|undo| undo.cause.is_none()) else { return };
         if let Some(resolved) = resolved.filter(|_| undo.is_atomic && origin == Origin::Queue) {

@@ -65,6 +65,11 @@ impl Call<'_> {
         self.ensure_memory(listed_count.min(all_count) * MEMBER_BYTES)
     }
 
+    /// Whether the command may be refused for the memory of the process.
+    pub fn checks_process_memory(&self) -> bool {
+        self.mode.checks().process
+    }
+
     /// Whether a write may do less than it was asked to for lack of memory. It may not if another run must have the same result.
     pub fn may_do_less(&self) -> bool {
         self.mode == Mode::Client && self.state.as_ref().is_none_or(|state| state.choices.is_none())

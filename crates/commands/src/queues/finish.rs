@@ -113,6 +113,13 @@ fn acknowledge(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// # Errors
 /// The result does not fit into a batch, or a queue cannot be read. Nothing was changed then.
 pub(super) fn complete(call: &mut Call<'_>, queues: Vec<JobsOf<'_>>, result: &[u8]) -> Result<u64, Error> {
+    let mut result_count = 0;
+    for (key, numbers) in queues.iter().filter(|_| !result.is_empty()) {
+        let Some(queue) = call.tx.queue(key)? else { continue };
+        let jobs = numbers.iter().filter_map(|number| queue.job(*number));
+        result_count += jobs.filter(|job| job.options.result_ms.unwrap_or(queue.settings().result_ms) != 0).count();
+    }
+    call.ensure_room(result.len().saturating_mul(result_count))?;
     let (mut count, now) = (0, call.now());
     for (key, numbers) in queues {
         let Some(queue) = call.tx.queue(key)? else { continue };
@@ -128,7 +135,6 @@ pub(super) fn complete(call: &mut Call<'_>, queues: Vec<JobsOf<'_>>, result: &[u
                 result_ms => with_result.push((job.number, result_ms)),
             }
         }
-        call.ensure_room(result.len().saturating_mul(with_result.len()))?;
         call.count_jobs(key, JobEvent::Done, plain.len() + with_result.len());
         // Whatever outlives a job is there before the job goes: an empty queue would be deleted.
         for (number, name, hold_ms) in held {

@@ -340,6 +340,10 @@ fn scan(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Ok(Flow::Done);
     };
     for job in jobs.iter().filter_map(|number| queue.job(*number)) {
+        // A refused reply drops only its strings, and most of a job is names and numbers.
+        if call.reply.is_refused() {
+            break;
+        }
         write_job(&mut call.reply, key, (queue, &job), bodies.of(&job), scan.detail, now);
     }
     Ok(Flow::Done)

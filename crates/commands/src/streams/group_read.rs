@@ -147,7 +147,8 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
             // Only the reply has the entries.
             limit.ensure(stream.paged_bytes(count.min(later_count).min(read.options.most())) / 2)?;
         }
-        all_bytes += stream.bytes() + stream.paged_bytes(usize::MAX) + stream.len() as usize * PENDING_BYTES;
+        let entry_count = read.options.most().min(stream.len() as usize);
+        all_bytes += stream.bytes() + stream.paged_bytes(entry_count) + entry_count * PENDING_BYTES;
         let is_ready = || {
             matches!(source, ReadFrom::Pending(_))
                 || stream.top_id().is_some_and(|top| start < top)
@@ -159,7 +160,8 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
         sources.push(source);
     }
     // The entries of one stream are delivered before the reply has those of the next, which may not fit.
-    let may_refuse = 1 == sources.len() || call.is_undoable() || budget::UNMEASURED_BYTES_MAX < all_bytes;
+    let may_refuse = call.checks_process_memory()
+        && (1 == sources.len() || call.is_undoable() || budget::UNMEASURED_BYTES_MAX < all_bytes);
     let savepoint = (may_refuse && 1 < sources.len() && !call.is_undoable()).then(|| call.tx.savepoint());
     let (mark, mut served_count) = (call.reply.mark(), 0);
     for (index, source) in sources.into_iter().enumerate() {
