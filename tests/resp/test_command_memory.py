@@ -115,6 +115,9 @@ OTHER_GROUPS = "blob connection pubsub scripting server transactions"
 # MIGRATE needs another server, and PFSELFTEST takes long. The others serve the protocols that have their own limits.
 LEFT_OUT = {"migrate", "pfselftest", "amqp", "gearman", "hustdb", "hustmq"}
 
+# These copy nothing, so they must work however little memory is free.
+NEVER_REFUSED = {"del", "unlink", "type", "expire", "ltrim", "xtrim", "qpurge", "hlen", "scard", "zcount", "strlen"}
+
 # After these, the next command would find nothing to deliver or claim.
 CHANGING_DELIVERY = {"xack", "xgroup", "xnack", "xreadgroup"}
 
@@ -278,6 +281,7 @@ def test_each_command_fits_or_changes_nothing(server, name, place):
                 if LIMIT_BYTES < peak:
                     too_large.append(shown(command))
                 assert not isinstance(reply, Refused) or not re.search("syntax|wrong number", str(reply)), command[0]
+                assert not is_out_of_memory(reply) or command[0] not in NEVER_REFUSED, shown(command)
                 assert not is_out_of_memory(reply) or after == before, (shown(command), before, after)
                 send(client, [("DEL", "to"), ("SELECT", 1), ("FLUSHDB",), ("SELECT", 0)])
                 is_intact = (

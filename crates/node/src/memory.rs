@@ -144,7 +144,8 @@ impl Memory {
         self.decay_minutes.store(limit.lfu_decay_minutes, Ordering::Relaxed);
         self.is_frequency.store(limit.frequency().is_some(), Ordering::Relaxed);
         self.policy.store(limit.policy as u8, Ordering::Relaxed);
-        self.weighs.store(0 < limit.data_bytes_max(), Ordering::Relaxed);
+        let is_mapped_limited = env::cgroup::mapped_bytes_max().is_some();
+        self.weighs.store(0 < limit.data_bytes_max() || is_mapped_limited, Ordering::Relaxed);
         *self.limit.write() = limit;
     }
 
@@ -156,7 +157,8 @@ impl Memory {
         })
     }
 
-    /// Whether commands report their change in memory usage, as they do under policies that evict or refuse.
+    /// Whether commands report their change in memory usage, as they do under policies that evict or refuse. They also do under
+    /// `ulimit -d`, which leaves too little room for the writes between two periodic checks.
     #[inline]
     pub(crate) fn weighs(&self) -> bool {
         self.weighs.load(Ordering::Relaxed)
@@ -376,10 +378,18 @@ impl Node {
     /// has already counted them. After a large growth, keys are evicted before the next command runs.
     pub fn note_growth(&self, grown_bytes: isize) {
         if GROWTH_BYTES_MIN < grown_bytes {
+            // A few such commands can use up the margin before the next periodic check.
+            self.measure_process(self.keyspace.accounted().used_bytes as u64);
             self.make_room();
         } else {
             self.note_used_bytes(self.keyspace.accounted().used_bytes as u64);
         }
+    }
+
+    /// Notes whether the process is nearly out of memory. It is measured only while the data, of `used` bytes, exceeds its limit.
+    fn measure_process(&self, used: u64) {
+        let is_over = 0 < excess_over(self.memory_limit().spill_bytes(), used);
+        self.memory.is_exhausted.store(is_over && crate::process_memory::is_exhausted(), Ordering::Relaxed);
     }
 
     /// Stores a measurement, and decides from it whether writes are refused or throttled.
@@ -411,8 +421,7 @@ impl Node {
         self.spill_blobs();
         self.continue_paging();
         self.follow_share();
-        let is_over = 0 < excess_over(self.memory_limit().spill_bytes(), self.memory_used_bytes().0);
-        self.memory.is_exhausted.store(is_over && crate::process_memory::is_exhausted(), Ordering::Relaxed);
+        self.measure_process(self.memory_used_bytes().0);
         let limit = self.memory_limit();
         let mut used = self.measure_memory();
         let excess = excess_over(limit.data_bytes_max(), self.data_bytes());

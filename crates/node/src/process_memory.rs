@@ -23,7 +23,8 @@ pub fn can_map(bytes: u64) -> bool {
     env::cgroup::mapped_bytes_max().is_none_or(fits)
 }
 
-/// Whether only the margin is left.
+/// Whether only the margin is left. Under `ulimit -d`, where a failed allocation ends the process at once, the writes until the next
+/// check and a checkpoint need room beside it.
 pub(crate) fn is_exhausted() -> bool {
-    0 < missing_bytes(0) || !can_map(0)
+    0 < missing_bytes(0) || !can_map(MARGIN_BYTES_MIN)
 }

@@ -1,7 +1,10 @@
 //! The global allocator of the binary: mimalloc for small blocks, the operating system for large ones (ADR 0004).
 //!
+//! Under `ulimit -d`, the memory that mimalloc has freed still counts towards the limit. So if the operating system refuses a large
+//! block, mimalloc is asked for it, too.
+//!
 //! # Invariants
-//! Whether a block is large follows from its layout alone, so that it is freed by the allocator that made it.
+//! A block is freed by the allocator that made it. That follows from its layout, and for a large one from its address.
 
 #![expect(unsafe_code, reason = "an allocator is made of unsafe functions")]
 
@@ -9,9 +12,9 @@ use env::{BLOCK_ALIGN, give_back_block, give_back_pages, resize_block, take_bloc
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::ffi::{c_int, c_long};
+use std::ffi::{c_int, c_long, c_void};
 use std::ptr::NonNull;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// Blocks of this size and larger come from the operating system. The page faults of a new block cost less than filling
 /// it, and freed memory returns to the system at once.
@@ -24,9 +27,13 @@ const SMALL_BYTES_MAX: usize = 16 << 10;
 static KEPT_BYTES: [AtomicUsize; class_of(LARGE_BYTES_MIN) + 1] = [const { AtomicUsize::new(0) }; _];
 static KEPT_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 
+/// Whether mimalloc has ever been asked for a large block.
+static HAS_LARGE_BLOCKS: AtomicBool = AtomicBool::new(false);
+
 // SAFETY: these are the signatures in `mimalloc.h`, and the functions have no precondition.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+    safe fn mi_is_in_heap_region(block: *const c_void) -> bool;
     safe fn mi_malloc(bytes: usize) -> *mut u8;
     safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_option_set(option: c_int, value: c_long);
@@ -34,6 +41,9 @@ unsafe extern "C" {
 
 /// `mi_option_arena_eager_commit` in `mimalloc.h`.
 const ARENA_EAGER_COMMIT: c_int = 4;
+
+/// `mi_option_page_commit_on_demand` in `mimalloc.h`.
+const PAGE_COMMIT_ON_DEMAND: c_int = 40;
 
 /// `mi_option_purge_delay` in `mimalloc.h`: the milliseconds for which a free page stays resident, by default 1,000.
 const PURGE_DELAY: c_int = 15;
@@ -48,10 +58,12 @@ const PURGE_DELAY_BYTES_PER_MS: u64 = 4 << 20;
 static CONFIGURE: extern "C" fn() = configure;
 
 /// Under `ulimit -d`, makes mimalloc's arenas writable only as they fill. Otherwise each would take up to 1 GiB of the limit
-/// at once. This runs before `main`, because the first allocation creates an arena.
+/// at once. The same holds for its pages, of which each thread has one of up to 4 MiB for each size class. This runs before
+/// `main`, because the first allocation creates an arena.
 extern "C" fn configure() {
     if env::cgroup::mapped_bytes_max().is_some() {
         mi_option_set(ARENA_EAGER_COMMIT, 0);
+        mi_option_set(PAGE_COMMIT_ON_DEMAND, 1);
     }
 }
 
@@ -146,7 +158,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_bytes: usize) -> *mut u8 {
         // SAFETY: the caller vouches for the block and its layout, and that the new size is a valid one.
         match (Size::of(layout.size(), layout.align()), Size::of(new_bytes, layout.align())) {
-            (Size::Large, Size::Large) => unsafe { resize_block(block, layout.size(), new_bytes) },
+            (Size::Large, Size::Large) => unsafe { resize_large(block, layout, new_bytes) },
             (old, new) if old == new => unsafe { MiMalloc.realloc(block, layout, new_bytes) },
             _ => unsafe { move_to_other(block, layout, new_bytes) },
         }
@@ -158,7 +170,13 @@ unsafe impl GlobalAlloc for Allocator {
 #[inline(never)]
 unsafe fn allocate(layout: Layout, from_mimalloc: unsafe fn(&MiMalloc, Layout) -> *mut u8) -> *mut u8 {
     match Size::of(layout.size(), layout.align()) {
-        Size::Large => return take_block(layout.size()),
+        Size::Large => {
+            let block = take_block(layout.size());
+            if !block.is_null() {
+                return block;
+            }
+            HAS_LARGE_BLOCKS.store(true, Ordering::Relaxed);
+        }
         Size::Medium { class } => {
             let take = |kept: usize| Some(kept.saturating_sub(layout.size()));
             _ = KEPT_BYTES[class].fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
@@ -175,7 +193,7 @@ unsafe fn allocate(layout: Layout, from_mimalloc: unsafe fn(&MiMalloc, Layout) -
 unsafe fn free(block: *mut u8, layout: Layout) {
     match Size::of(layout.size(), layout.align()) {
         // SAFETY: the caller vouches that it was allocated with this layout, so it came from there.
-        Size::Large => return unsafe { give_back_block(block, layout.size()) },
+        Size::Large if is_of_system(block) => return unsafe { give_back_block(block, layout.size()) },
         Size::Medium { class }
             if KEPT_BYTES[class].load(Ordering::Relaxed) < KEPT_BYTES_MAX.load(Ordering::Relaxed) =>
         {
@@ -189,13 +207,30 @@ unsafe fn free(block: *mut u8, layout: Layout) {
                 unsafe { give_back_pages(NonNull::new_unchecked(block.add(skipped)), bytes) };
             }
         }
-        Size::Small => {}
+        Size::Small | Size::Large => {}
     }
     // SAFETY: the caller vouches for the block.
     unsafe { MiMalloc.dealloc(block, layout) }
 }
 
-/// Reallocates from one [`Size`] to another.
+/// Whether a large block has come from the operating system. Whatever has passed the block to this thread has also passed the flag.
+fn is_of_system(block: *mut u8) -> bool {
+    !(HAS_LARGE_BLOCKS.load(Ordering::Relaxed) && mi_is_in_heap_region(block.cast()))
+}
+
+/// # Safety
+/// As [`GlobalAlloc::realloc`]. The block is large, and stays so.
+unsafe fn resize_large(block: *mut u8, layout: Layout, new_bytes: usize) -> *mut u8 {
+    // SAFETY: the caller vouches for the block. If resizing fails, the block is unchanged.
+    unsafe {
+        match is_of_system(block).then(|| resize_block(block, layout.size(), new_bytes)) {
+            Some(resized) if !resized.is_null() => resized,
+            _ => move_to_other(block, layout, new_bytes),
+        }
+    }
+}
+
+/// Reallocates by copying, as from one [`Size`] to another.
 ///
 /// # Safety
 /// As [`GlobalAlloc::realloc`].
