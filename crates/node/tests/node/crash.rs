@@ -262,7 +262,9 @@ fn a_raise_that_a_full_disk_delays_is_synced_before_a_write_is_acknowledged() {
     let mut rig = Rig::start(&disk).expect("a full disk opens");
     let read = rig.connection.call(&["GET", "c"]);
     assert!(read.reply == b"$1\r\n1\r\n" && rig.node.is_settled(read.revealed));
+    assert!(rig.connection.line("DEL c").starts_with("-MISCONF"), "no write queues behind a refused one");
     disk.heal(Fault::WriteSpace);
+    rig.node.journal.write_through(rig.node.journal.tail()).expect("the flusher retries the write before it syncs");
     let deleted = rig.connection.call(&["DEL", "c"]);
     rig.node.journal.write_through(deleted.revealed).expect("there is space");
     assert!(deleted.reply == b":1\r\n" && !rig.node.is_settled(deleted.revealed));
