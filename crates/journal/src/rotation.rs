@@ -188,7 +188,7 @@ impl Journal {
         Ok(())
     }
 
-    /// A new segment is about as large as the earlier ones together, up to [`Options::segment_bytes`].
+    /// A new segment is about as large as the earlier ones together, up to [`crate::Options::segment_bytes`].
     pub(crate) fn next_segment_bytes(&self) -> u32 {
         let last_old = self.grows_after.get();
         let counted = self.segments().into_iter().filter(|segment| last_old.is_none_or(|old| *old < segment.id));
