@@ -269,3 +269,10 @@ def test_many_jobs_that_are_due_at_once_are_all_queued(server):
     due_ms = int(time.time() + 10) * 1000
     assert [server.call("EVAL", add, 1, "queue", due_ms) for _ in range(8)] == [None] * 8
     wait_until(lambda: server.call("QLEN", "queue") == 400_000, "all jobs are queued")
+
+
+def test_hustmq_commands_survive_a_stream_with_the_highest_id(server):
+    assert server.call("XADD", "stream", f"{2**64 - 1}-0", "field", "value")
+    assert server.call("HUSTMQ", "WAIT", "stream", 1, 100)[0] == 401
+    assert server.call("HUSTMQ", "PUB", "stream", 1, 100, "body")[0] == 401
+    assert server.call("XLEN", "stream") == 1

@@ -345,6 +345,10 @@ fn publish(call: &mut Call<'_>) -> Result<Answered, Error> {
         }
         length_max = if settings.ms == 0 { LENGTH_MAX } else { settings.ms };
         last = ends(stream).1;
+        // XADD can give the stream any ID.
+        if last.checked_add(INDEXES).is_none() {
+            return Ok(Err(UNAVAILABLE));
+        }
         let is_over = |id: &StreamId| message(stream, *id).is_some_and(|(_, expires)| expires <= now);
         let ids = stream.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id);
         expired = ids.take_while(is_over).last();
@@ -408,7 +412,7 @@ fn wait(call: &mut Call<'_>) -> Result<Flow, Error> {
         if let Ok(Some(stream)) = call.tx.stream(key) {
             let ((before, last), length) = (ends(stream), stream.len());
             let behind = (last % INDEXES + INDEXES - index % INDEXES) % INDEXES;
-            let is_next = (last + 1) % INDEXES == index;
+            let is_next = (last % INDEXES + 1) % INDEXES == index;
             if behind < last - before {
                 found = Some((DONE, length));
             } else if before != last && !is_next {
