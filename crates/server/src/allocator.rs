@@ -172,7 +172,7 @@ unsafe fn allocate(layout: Layout, from_mimalloc: unsafe fn(&MiMalloc, Layout) -
     match Size::of(layout.size(), layout.align()) {
         Size::Large => {
             let block = take_block(layout.size());
-            if !block.is_null() {
+            if !block.is_null() || env::cgroup::mapped_bytes_max().is_none() {
                 return block;
             }
             HAS_LARGE_BLOCKS.store(true, Ordering::Relaxed);
