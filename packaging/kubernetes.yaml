@@ -65,7 +65,7 @@ spec:
       # Otherwise the Service `larder` sets variables such as LARDER_PORT.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # A node that stops transfers the leadership and writes a checkpoint.
+      # A node that stops transfers the leadership, drains its connections and writes a checkpoint.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true

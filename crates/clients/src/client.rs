@@ -9,6 +9,7 @@ mod guest;
 mod pushes;
 pub(crate) mod registry;
 pub(crate) mod slots;
+pub(crate) mod stop;
 
 use crate::feed::{Bounds, Feed, Pushed, SharedBounds};
 use base::DbId;
@@ -20,6 +21,7 @@ use engine::messages::tracking::TrackingView;
 use engine::transaction::Transaction;
 use journal::Position;
 use parking_lot::Mutex;
+use replication::MemberId;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
@@ -130,6 +132,8 @@ pub struct Client {
     /// 0 unless a request waits for the disk or another node. Then 1, plus the samples that have seen this wait.
     held: AtomicU8,
     waker: Mutex<Option<Waker>>,
+    /// When its node began to stop; 0 if it has not.
+    stopping_since_ns: AtomicU64,
     /// Pushes that wait to be sent.
     pub feed: Feed,
     id: u64,
@@ -158,6 +162,8 @@ pub struct Client {
     outlives_leader: AtomicBool,
     /// Set if it stands for a connection of another node.
     guest: OnceLock<Mutex<guest::GuestState>>,
+    /// The member to which the client is connected, if that is not this one.
+    first_node: OnceLock<MemberId>,
     is_closing: AtomicBool,
     /// When [`Client::drain`] was called; 0 if it was not, or if the connection was killed since.
     draining_since_ns: AtomicU64,
@@ -246,6 +252,8 @@ impl Client {
             shard: AtomicU32::new(0),
             outlives_leader: AtomicBool::new(false),
             guest: OnceLock::new(),
+            first_node: OnceLock::new(),
+            stopping_since_ns: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
             draining_since_ns: AtomicU64::new(0),
             feed: Feed::new(memory.reservation()),
@@ -547,7 +555,8 @@ impl Client {
         self.waiting.load(Ordering::Acquire) == waiting as u8
     }
 
-    fn unblock(&self, how: Unblock) -> bool {
+    /// Ends its blocking command. Returns false if it is in none.
+    pub fn unblock(&self, how: Unblock) -> bool {
         if !self.is(Waiting::Blocked) {
             return false;
         }

@@ -6,6 +6,7 @@
 //! | `client/registry` | lists every open connection |
 //! | [`feed`], `client/pushes` | the messages and invalidations that wait for a connection |
 //! | `client/slots` | `maxclients` |
+//! | `client/stop` | a connection while its node stops |
 //! | [`fair_slots`], [`throttle`], [`workers`], `pacing` | share uploads, threads and memory between connections |
 //! | [`pause`] | CLIENT PAUSE |
 //! | [`statistics`], [`distribution`], [`rates`] | counts and times commands |
@@ -31,6 +32,7 @@ pub mod workers;
 
 pub use self::client::registry::{ClientRegistry, ClientTotals};
 pub use self::client::slots::Claim;
+pub use self::client::stop::{QUIET_TIME, WORKER_QUIET_TIME};
 pub use self::client::{Client, FeedLimits, wall_us};
 pub use self::pacing::{Timeslice, reserve};
 

@@ -146,6 +146,8 @@ readers! {
     idle_seconds_max: u64 = "timeout";
     /// Seconds between keep-alive probes; 0 sends none.
     keepalive_seconds: u64 = "tcp-keepalive";
+    /// Seconds for which a stopping server finishes its requests.
+    drain_seconds_max: u64 = "drain-timeout";
     /// Largest argument of a command.
     bulk_bytes_max: usize = "proto-max-bulk-len";
     /// Largest size of the commands that a connection has sent and that have not run.

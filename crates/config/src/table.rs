@@ -390,6 +390,16 @@ const NODE_SETTINGS: &[Setting] = &[
         summary: "Seconds between TCP keepalive probes on new connections; 0 disables them",
     },
     Setting {
+        name: "drain-timeout",
+        also: &[],
+        kind: Kind::Integer { min: 0, max: INT_MAX },
+        default: "5",
+        reload: Live,
+        effect: Real,
+        group: Network,
+        summary: "Seconds for which a stopping server finishes the requests that it has begun",
+    },
+    Setting {
         name: "proto-max-bulk-len",
         also: &[],
         kind: Kind::Bytes { min: 1 << 20, max: i64::MAX },

@@ -80,6 +80,8 @@ crate::tags! {
         TrackingSubscriptions = 52,
         /// Invalidations that another client has redirected to a client of that node.
         Invalidations = 53,
+        /// The sender stops, so the connections that it has forwarded must end (`forwarding::stop`).
+        Stopping = 61,
     }
 }
 

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! bind ports, serve metrics ─► open data directory ─► threads ─► accept clients ─► … ─► SIGTERM or SHUTDOWN
-//!     ─► close connections ─► finish archive ─► write checkpoint ─► close journal
+//!     ─► not ready ─► transfer the leadership ─► drain connections ─► finish archive ─► write checkpoint ─► close journal
 //! ```
 //!
-//! Shutdown waits for scripts, because they hold partition locks. A script that has written nothing is stopped at once.
+//! Shutdown waits for scripts, because they hold partition locks. A script that has written nothing is stopped after a second.
 //! One that has written gets a few seconds; then its changes are discarded, and no final checkpoint is written.
 //!
 //! Connections are handled in the `service` crate, and settings are defined in the `config` crate.
@@ -50,14 +50,12 @@ pub const READY: &str = "Ready to accept connections";
 const READY_FOR_AMQP: &str = "Server startup complete";
 
 /// When the server stops, tasks have this long to end after the connections were closed.
-const DRAIN: Duration = Duration::from_millis(200);
+const TASKS_TIME_MAX: Duration = Duration::from_millis(200);
 
-/// How long a stopping leader waits for a script that blocks the leadership transfer.
-const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for the leader to confirm that the end of the log is committed. Each heartbeat carries this
 /// confirmation.
 const COMMITS_TIME_MAX: Duration = Duration::from_millis(500);
-/// How long after the request to stop a member, or a node with a bucket, still archives. The next start or another member
+/// How long after the drain a member, or a node with a bucket, still archives. The next start or another member
 /// archives what it leaves.
 const ARCHIVE_TIME_MAX: Duration = Duration::from_secs(15);
 /// The same for the shards other than 0, which come first.
@@ -65,7 +63,7 @@ const SHARD_ARCHIVES_TIME_MAX: Duration = Duration::from_secs(12);
 /// Shard 0 gets this long even if the last checkpoints of the other shards have taken all the time.
 const ARCHIVE_TIME_MIN: Duration = Duration::from_secs(3);
 
-/// When the server stops, scripts that have written have this long to finish. Others are stopped at once.
+/// When the server stops, scripts that have written have this long to finish. Others are stopped earlier.
 const SCRIPTS_GRACE: Duration = Duration::from_secs(5);
 
 /// Runs the server until it is asked to stop.
@@ -182,7 +180,7 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
     };
     let Stopped { exit, checkpoint, scripts, restarts } =
         runtime.block_on(serve_node(Arc::clone(&node), Arc::clone(&settings), users, tls, &opening, inputs));
-    runtime.shutdown_timeout(DRAIN);
+    runtime.shutdown_timeout(TASKS_TIME_MAX);
     let closed = Instant::now();
     let have_scripts_ended = wait_for_scripts(&scripts);
     let archive_time = match as_url(&settings.archive()) {
@@ -357,28 +355,14 @@ async fn serve_node(
     }
     supervisor::notify(supervisor::State::Ready);
     let exit = wait_for_stop(&server, signals).await;
-    let stopping = Instant::now();
-    let left_of = |time: Duration| time.saturating_sub(stopping.elapsed());
+    server.process.set_stopping();
     // After this notification, systemd kills a process that has not exited in time.
     if !server.process.wants_restart() {
         supervisor::notify(supervisor::State::Stopping);
     }
-    if node.cluster.is_some() {
-        // Clients continue with another leader while this node finishes. A slow script would prevent that, and ends anyway.
-        let end_scripts = async {
-            tokio::time::sleep(SCRIPTS_TIME_MAX).await;
-            server.scripts().stop();
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            () = shutdown::transfer_leadership(&server) => {}
-            () = end_scripts => {}
-        }
-    }
-    server.scripts().stop();
-    ops::replicaof::stop(&server);
-    server.unregister_protocols();
-    server.clients.close_all().await;
+    drain(&server).await;
+    let drained = Instant::now();
+    let left_of = |time: Duration| time.saturating_sub(drained.elapsed());
     if let Some(cluster) = &node.cluster {
         cluster.await_commits(COMMITS_TIME_MAX).await;
         backups.finish_shards(left_of(SHARD_ARCHIVES_TIME_MAX));
@@ -390,6 +374,25 @@ async fn serve_node(
         cluster.await_commits(COMMITS_TIME_MAX).await;
     }
     Stopped { exit, checkpoint: server.process.wants_checkpoint(), scripts, restarts: server.process.wants_restart() }
+}
+
+/// Answers the requests that have begun, and closes all connections (ADR 0087).
+async fn drain(server: &Arc<Server>) {
+    listener::close(server);
+    server.scripts().stop();
+    if server.is_cluster_member() {
+        // The clients of other nodes continue with another leader, and so do this node's remaining requests.
+        shutdown::transfer_leadership(server).await;
+    }
+    ops::replicaof::stop(server);
+    let timeout = Duration::from_secs(server.settings.drain_seconds_max());
+    tokio::select! {
+        count = server.clients.close_all(timeout) => if 0 < count {
+            tracing::info!(count, "connections were still busy after drain-timeout");
+        },
+        () = cluster::stop_forwarded_clients(server), if server.is_cluster_member() => {}
+    }
+    server.unregister_protocols();
 }
 
 /// Creates every protocol besides RESP, and starts its background tasks.

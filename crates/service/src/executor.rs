@@ -24,6 +24,7 @@
 //! | `executor/run.rs` | runs one command to completion |
 //! | `executor/waits.rs` | waits for keys, a pause, memory and the leader |
 //! | `executor/abandonment.rs` | drops the commands of a client that has stopped waiting |
+//! | `executor/stop.rs` | ends the commands that wait when the node stops |
 //! | `executor/fetch.rs` | decides how a command gets its spilled values |
 //! | `executor/staging.rs` | writes the large bodies of BLOB PUT to files |
 //! | `executor/transfer.rs` | MIGRATE and SYNC |
@@ -63,6 +64,7 @@ mod route;
 mod run;
 mod scratch;
 mod staging;
+mod stop;
 mod transfer;
 mod waits;
 

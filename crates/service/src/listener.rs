@@ -58,9 +58,9 @@ impl ActiveListener {
 
     /// Closes the port at once, so that another socket can listen there next.
     fn stop(&self) {
+        self.task.abort();
         // The task closes the socket, perhaps later. `shutdown` fails if it no longer listens, which is fine.
         let _ = SockRef::from(&*self.socket).shutdown(Shutdown::Both);
-        self.task.abort();
     }
 }
 
@@ -167,6 +167,11 @@ pub fn listen_on_reserved(reserved: Vec<Reserved>) -> Result<Vec<Listening>, Una
 /// Begins to accept connections.
 pub fn open(server: &Arc<Server>, added: Vec<Listening>) {
     open_additional(server, &mut server.process.listeners.lock(), added);
+}
+
+/// Refuses new connections, so that clients and balancers try another node at once.
+pub fn close(server: &Server) {
+    server.process.listeners.lock().iter().for_each(ActiveListener::stop);
 }
 
 fn open_additional(server: &Arc<Server>, listeners: &mut Vec<ActiveListener>, added: Vec<Listening>) {
@@ -344,7 +349,7 @@ fn spawn_connection(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAdd
 async fn accept_tls(server: &Server, client: &Client, stream: TcpStream, peer: SocketAddr) -> Option<Stream> {
     let mut handshake = std::pin::pin!(server.process.tls.accept(stream, peer));
     let stream = poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(None) } else { handshake.as_mut().poll(ctx) });
-    Some(Stream::Tls(Box::new(stream.await?.into())))
+    Some(Stream::Tls(Box::new(client.unless_quiet(stream).await??.into())))
 }
 
 fn set_socket_options(server: &Server, stream: &TcpStream) -> io::Result<()> {

@@ -68,6 +68,7 @@ pub struct Process {
     stopping: Notify,
     stop_checkpoint: Mutex<Option<bool>>,
     restarts: AtomicBool,
+    is_stopping: AtomicBool,
 }
 
 impl Process {
@@ -100,6 +101,7 @@ impl Process {
             stopping: Notify::new(),
             stop_checkpoint: Mutex::new(None),
             restarts: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
         })
     }
 
@@ -140,6 +142,16 @@ impl Process {
     /// Waits until another task calls [`Process::stop`].
     pub async fn stopped(&self) {
         self.stopping.notified().await;
+    }
+
+    /// Notes that the server has begun to stop, so that it is no longer ready.
+    pub fn set_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    /// Whether the server has begun to stop.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
     }
 
     /// Whether to write a last checkpoint.

@@ -75,6 +75,7 @@ impl Server {
 
     fn membership(&self) -> Health {
         match &self.node.cluster {
+            _ if self.process.is_stopping() => Health::NotReady("the server is stopping".to_owned()),
             Some(member) if !has_quorum(member) => Health::NoQuorum,
             Some(member) if is_joining(member) => Health::Joining,
             _ => Health::Ready,

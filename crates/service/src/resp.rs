@@ -15,6 +15,7 @@
 //! | `resp/login.rs` | admits a connection beyond `maxclients` |
 //! | `resp/forward.rs` | forwards the connection to the leader, or hands it back |
 //! | `resp/loan.rs` | what goes along if the connection has state |
+//! | `resp/stop.rs` | ends the connection after a pipeline, when the node stops |
 //! | `resp/debugger.rs` | connects the client to the script debugger |
 //!
 //! Deliberately not here: running commands (`executor.rs`), accepting connections (`listener.rs`).
@@ -28,6 +29,7 @@ mod input;
 mod loan;
 mod login;
 mod output;
+mod stop;
 
 use self::batch::Batch;
 use crate::executor::{Executor, Progress, Transport};
@@ -41,6 +43,7 @@ use net::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use wire::request::{Limits, Login, Parsed, ProtocolError, RequestParser};
 
 /// Once replies have this many bytes, they are sent, even if further commands are already in the buffer.
@@ -58,6 +61,8 @@ struct Connection {
     parser: RequestParser,
     /// The leader's `proto-max-bulk-len`, while the input has an argument above this node's. Otherwise 0.
     leader_bulk_bytes_max: usize,
+    /// How long replies have been held because the node stops.
+    held_time: Duration,
 }
 
 /// The socket of a RESP connection. Unlike those of other protocols, it takes replies as the executor writes them.
@@ -69,7 +74,7 @@ impl Transport for RespTransport {
     }
 
     fn has_closed(&mut self, ctx: &mut Context<'_>) -> bool {
-        self.0.stream.has_peer_closed(ctx)
+        self.0.has_given_up(ctx)
     }
 
     fn first_node(&mut self) -> Option<&mut ForwardedStream> {
@@ -117,7 +122,10 @@ pub(crate) async fn serve(Accepted { server, port, mut socket, forwarded, .. }: 
     let input_memory = executor.client.memory().reservation();
     let link = RespTransport(socket);
     let parser = RequestParser::new();
-    Connection { executor, link, input, input_memory, done: 0, parser, leader_bulk_bytes_max: 0 }.serve().await;
+    let held_time = Duration::ZERO;
+    Connection { executor, link, input, input_memory, done: 0, parser, leader_bulk_bytes_max: 0, held_time }
+        .serve()
+        .await;
 }
 
 impl Connection {
@@ -143,7 +151,10 @@ impl Connection {
 
     /// Runs what is in the buffer, sends the replies and reads more.
     async fn run_and_reply(&mut self, batch: &mut Batch) -> Result<(), End> {
-        let next = self.run_buffered(batch).await?;
+        let mut next = self.run_buffered(batch).await?;
+        if self.executor.client.is_stopping() {
+            next = Box::pin(self.next_while_stopping(next)).await;
+        }
         self.executor.report_modes(&mut self.link);
         if self.executor.has_outdated_listing() {
             Box::pin(self.executor.update_listing()).await;

@@ -26,7 +26,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::Instant;
@@ -83,6 +83,8 @@ pub struct Socket {
     read_ahead_memory: budget::Reservation,
     /// Something was read, and nothing was written since. Only [`Socket::exchange`] uses it.
     owes_ack: bool,
+    has_lingered: bool,
+    has_lingered: bool,
 }
 
 impl Socket {
@@ -95,6 +97,7 @@ impl Socket {
             client,
             read_ahead: VecDeque::new(),
             owes_ack: false,
+            has_lingered: false,
         }
     }
 
@@ -167,11 +170,18 @@ impl Socket {
     pub async fn await_request(&mut self) -> Result<(), End> {
         let Some(stream) = self.stream.forwarded().filter(|_| self.read_ahead.is_empty()) else { return Ok(()) };
         poll_fn(|ctx| match stream.poll_readable(ctx) {
-            Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(End::Killed)),
+            Poll::Pending if self.client.is_killed(ctx) || (self.client.is_quiet() && !stream.is_recalled()) => {
+                Poll::Ready(Err(End::Killed))
+            }
             Poll::Pending if stream.is_recalled() => Poll::Ready(Err(End::Forwarded)),
             readable => readable.map_err(End::from),
         })
         .await
+    }
+
+    /// Whether the client has closed the connection or its sending side, or the node can wait no longer for its commands.
+    pub(crate) fn has_given_up(&mut self, ctx: &mut Context<'_>) -> bool {
+        self.stream.has_peer_closed(ctx) || self.client.is_overdue()
     }
 
     /// Takes back bytes that follow a request's body. The next read returns them again.
@@ -193,16 +203,26 @@ impl Socket {
     /// Closes the sending side, and discards what the client still sends. Otherwise the system would reset the connection, and the
     /// client could lose the last reply, such as the refusal of an upload.
     pub async fn linger(&mut self) -> Result<(), End> {
-        let (last, mut input) = (Instant::now() + LINGER_TIME_MAX, Vec::new());
+        let (last, mut input) = (Instant::now() + LINGER_TIME_MAX, Vec::with_capacity(READ_BYTES));
         self.read_ahead = VecDeque::new();
         self.read_ahead_memory.force(0);
         tokio::time::timeout(LINGER_PAUSE_MAX, self.shut()).await.map_err(|_| End::TooSlow)??;
-        while Instant::now() < last
-            && self.read_more(&mut input, READ_BYTES, Some(Instant::now() + LINGER_PAUSE_MAX)).await?
-                != Received::TimedOut
-        {
+        let (client, stream) = (&self.client, &mut self.stream);
+        while Instant::now() < last {
             input.clear();
+            let reading = poll_fn(|ctx| match poll_read_into(Pin::new(&mut *stream), ctx, &mut input) {
+                _ if client.is_aborted(ctx) => Poll::Ready(Err(End::Killed)),
+                Poll::Pending if client.was_killed() && !client.is_stopping() => Poll::Ready(Err(End::Killed)),
+                // An idle client must not delay the stop.
+                Poll::Pending if client.is_stopping() && !client.was_active_while_stopping() => Poll::Ready(Ok(0)),
+                read => read.map_err(End::from),
+            });
+            match tokio::time::timeout(LINGER_PAUSE_MAX, reading).await.unwrap_or(Ok(0))? {
+                0 => break,
+                count => client.count_in(count),
+            }
         }
+        self.has_lingered = true;
         Ok(())
     }
 
@@ -240,7 +260,10 @@ impl Socket {
 
     /// Closes the connection. A TLS client is told that this is intended.
     pub async fn close(mut self) {
-        if !self.stream.is_plain() {
+        if self.client.is_stopping() && !self.has_lingered {
+            // A client that is sending its next request must still get its replies.
+            _ = Box::pin(self.linger()).await;
+        } else if !self.stream.is_plain() {
             // If the client has disconnected or does not read, nothing is lost.
             let _ = tokio::time::timeout(CLOSE_TIME_MAX, self.stream.shutdown()).await;
         }

@@ -56,6 +56,8 @@ const UNREAD_BYTES: usize = 1 << 20;
 const UNREAD_BYTES_MAX: usize = 16 << 20;
 /// Delay before a blocked publish, or work that CLIENT PAUSE or a full disk has deferred, is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How often a connection whose node stops checks whether it can close.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The stage of a connection's life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,6 +240,9 @@ impl AmqpConnection {
             }
         };
         tracing::debug!(?end, "AMQP connection closed");
+        if matches!(end, End::Killed) && self.executor.client().is_stopping() {
+            Box::pin(self.close_overdue()).await;
+        }
         if self.writes_wait()
             && let Peer::Client(socket, _) = &mut self.peer
         {
@@ -344,6 +349,16 @@ impl AmqpConnection {
         self.stage
     }
 
+    /// The time since the current stage began.
+    pub(super) fn time_in_stage(&self) -> Duration {
+        self.stage_since.elapsed()
+    }
+
+    /// The time since the client's last byte.
+    pub(super) fn silence(&self) -> Duration {
+        self.received_at.elapsed()
+    }
+
     /// Enters a stage. Every stage but `Ready` times out after [`HANDSHAKE_TIMEOUT`].
     pub(super) fn enter(&mut self, stage: Stage) {
         (self.stage, self.stage_since) = (stage, Instant::now());
@@ -354,7 +369,7 @@ impl AmqpConnection {
         if self.out.is_empty() {
             self.executor.begin_turn();
         }
-        if self.stage == Stage::Ready && !self.is_in_epoch() {
+        if (self.stage == Stage::Ready || !self.channels.is_empty()) && !self.is_in_epoch() {
             return Err(End::Killed);
         }
         if self.stage == Stage::Ready && self.vhost.as_ref().is_some_and(|vhost| vhost.is_deleted()) {
@@ -391,9 +406,12 @@ impl AmqpConnection {
             // These were taken for a consumer that has been refused since. The client may never cause another turn.
             self.is_deferring = self.flush_settled_unless_paused().await?;
         }
+        if self.executor.client().is_stopping() {
+            Box::pin(self.continue_stop(!input.is_empty())).await?;
+        }
         self.report_activity();
         self.flush().await?;
-        let is_due = (has_messages && !self.reads_slowly()) || (has_frames && self.may_read());
+        let is_due = (has_messages && !self.holds_deliveries()) || (has_frames && self.may_read());
         self.wait_for_event(input, is_due).await
     }
 
@@ -446,6 +464,10 @@ impl AmqpConnection {
                 }
                 return Err(end);
             }
+            if self.executor.client().is_stopping() && done < input.len() {
+                // A busy publisher is never between two messages at the end of its input.
+                Box::pin(self.close_if_between_messages()).await?;
+            }
             if OUTPUT_BYTES_MAX <= self.out.len() {
                 self.flush().await?;
             }
@@ -457,13 +479,21 @@ impl AmqpConnection {
         Ok(has_more)
     }
 
+    /// Whether consumers get no messages now.
+    pub(super) fn holds_deliveries(&self) -> bool {
+        self.reads_slowly() || self.executor.client().is_stopping()
+    }
+
     /// Whether so much output is unsent that deliveries stop.
-    pub(super) fn reads_slowly(&self) -> bool {
+    fn reads_slowly(&self) -> bool {
         UNREAD_BYTES <= self.peer.unread_bytes() + self.out.len()
     }
 
     /// Tells blocked commands how much more output there may be.
     pub(super) fn update_output_allowance(&self) {
+        if self.executor.client().is_stopping() {
+            return self.stop_deliveries();
+        }
         self.output_allowance.set(UNREAD_BYTES as i64 - (self.peer.unread_bytes() + self.out.len()) as i64);
     }
 
@@ -668,7 +698,9 @@ impl AmqpConnection {
 
     /// Waits for the next event and handles it. With `is_due`, work is pending, so it only polls the socket.
     async fn wait_for_event(&mut self, input: &mut Vec<u8>, is_due: bool) -> Result<(), End> {
+        let was_stopping = self.executor.client().is_stopping();
         let next_time = self.check_timers()?;
+        let next_time = if was_stopping { Some(Instant::now() + STOP_POLL_INTERVAL) } else { next_time };
         if !self.out.is_empty() {
             self.flush().await?;
         }
@@ -713,6 +745,9 @@ impl AmqpConnection {
                 count = peer.exchange(input, bytes_wanted) => count.map(Event::Bytes),
                 () = mailbox.filled() => Ok(Event::Notifications),
                 () = clock => Ok(Event::Time),
+                () = poll_fn(|_| if client.is_stopping() == was_stopping { Poll::Pending } else { Poll::Ready(()) }) => {
+                    Ok(Event::Notifications)
+                }
             }
         };
         // The idle timeout does not apply to an open connection. It ends when another node becomes the leader.

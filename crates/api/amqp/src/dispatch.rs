@@ -41,7 +41,7 @@ impl AmqpConnection {
 
     /// Gives consumers their turns. Returns whether more messages may be ready once the client has read these.
     pub(super) async fn serve_consumers(&mut self) -> Result<bool, End> {
-        let is_paused = self.reads_slowly();
+        let is_paused = self.holds_deliveries();
         let mut numbers = Vec::new();
         for (number, channel) in &mut self.channels {
             if !is_paused {
@@ -65,7 +65,7 @@ impl AmqpConnection {
             let batch = BATCH_MESSAGES_SHARED as usize;
             let mut budget = self.channels.get(&number).map_or(0, |channel| channel.due_count() * batch);
             while budget != 0 {
-                if (!is_paused && self.reads_slowly()) || self.writes_wait() {
+                if (!is_paused && self.holds_deliveries()) || self.writes_wait() {
                     return Ok(true);
                 }
                 // A refusal may have closed the channel.
@@ -113,7 +113,7 @@ impl AmqpConnection {
             self.schedule(id);
             return Ok(0);
         }
-        if self.reads_slowly() || (unacked_max == 0 && !consumer.no_ack) {
+        if self.holds_deliveries() || (unacked_max == 0 && !consumer.no_ack) {
             self.give_way(id);
             self.channel(id.channel).pause(id.number);
             return Ok(0);

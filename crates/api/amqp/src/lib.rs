@@ -14,6 +14,7 @@
 //! | `peer.rs` | its other end: a socket, or a relay |
 //! | `failover/` | relays and sessions, by which a connection survives a change of leader |
 //! | `handshake.rs` | the opening and closing handshakes |
+//! | `stop.rs` | closing a connection whose node stops |
 //! | `frames.rs` | frame dispatch and message assembly |
 //! | `methods.rs` | the basic, confirm and tx methods |
 //! | `login.rs` | authentication |
@@ -76,6 +77,7 @@ mod quotas;
 pub mod refusal;
 mod rows;
 mod shards;
+mod stop;
 mod store;
 mod topics;
 pub mod topology;

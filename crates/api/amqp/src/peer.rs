@@ -4,6 +4,7 @@ use crate::failover::link::Farewell;
 use crate::failover::uplink::Uplink;
 use service::executor::Transport;
 use service::socket::{End, Socket, Unsent};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -70,7 +71,8 @@ pub async fn linger(socket: &mut Socket, unsent: &mut Unsent, farewell: Farewell
             socket.shut().await?;
         }
         let mut dropped = Vec::new();
-        while socket.exchange(unsent, &mut dropped, DISCARDED_BYTES).await.is_ok() {
+        let client = Arc::clone(socket.client());
+        while let Some(Ok(_)) = client.unless_quiet(socket.exchange(unsent, &mut dropped, DISCARDED_BYTES)).await {
             dropped.clear();
         }
         Ok(())

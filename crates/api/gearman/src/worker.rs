@@ -87,6 +87,11 @@ impl WorkerState {
         self.sleep.is_some() || self.offer.is_some() || !self.assigned.is_empty()
     }
 
+    /// Whether it is working on a job.
+    pub fn has_jobs(&self) -> bool {
+        !self.assigned.is_empty()
+    }
+
     /// The earliest deadline of an offer, a job or a lease renewal.
     pub fn next_deadline(&self) -> Option<Instant> {
         let offer = self.offer.as_ref().map(|(_, until)| *until);

@@ -16,6 +16,7 @@
 //! - The API limits the size of a body. A body must never pause for the grace time of [`CLIENT_MIN_RATE`], and after that time it must arrive with
 //!   its minimum rate on average. A client must read responses at the same rate.
 //! - A connection that is idle between two requests is closed after `timeout`, as over RESP.
+//! - When the node stops, a connection closes after the last request that has arrived.
 
 use crate::arguments::ARGUMENTS_BYTES;
 use crate::auth::Login;
@@ -275,9 +276,11 @@ impl HttpConnection {
                 (self.needs_no_commit || self.out.is_empty()) && placement::needs_no_commit(self.port, request.path);
             let (taken, is_whole) = match self.request(buffers, &head, &request, &input[after_head..]).await {
                 Err(End::Forwarded) => return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: true }),
+                Err(End::Killed) if self.socket.client().is_stopping() => refuse_for_stop(buffers, &request),
                 served => served?,
             };
-            let closes = !head.keeps_alive || !is_whole || buffers.response.closes();
+            let is_last = self.socket.client().is_stopping() && input.len() <= after_head + taken;
+            let closes = !head.keeps_alive || !is_whole || buffers.response.closes() || is_last;
             self.finish(&mut buffers.response, closes, head.is_http11).await?;
             if let Some(events) = buffers.response.streamed() {
                 self.flush().await?;
@@ -698,7 +701,14 @@ impl HttpConnection {
         }
         let room = input.capacity() - input.len();
         let wanted = if room == 0 && !input.is_empty() { READ_BYTES[1] } else { room.max(READ_BYTES[0]) };
-        if self.socket.read_more(input, wanted, self.head_deadline).await? == Received::TimedOut {
+        let is_between = input.is_empty();
+        let reading = self.socket.read_more(input, wanted, self.head_deadline);
+        let received = if is_between {
+            self.executor.client().unless_quiet(reading).await.unwrap_or(Err(End::Killed))?
+        } else {
+            reading.await?
+        };
+        if received == Received::TimedOut {
             self.executor.begin();
             let mut response = Response::new();
             refuse(&mut response, 408, "the head of the request did not come in time");
@@ -722,6 +732,10 @@ impl HttpConnection {
     /// Lets a client that is still sending read its response. If the connection closed at once, the system would drop the
     /// response, and the client would only see a broken pipe (RFC 9112, section 9.6).
     async fn linger(&mut self, input: &mut Vec<u8>) {
+        if self.socket.client().is_stopping() {
+            // Closing the socket does this.
+            return;
+        }
         let begun = Instant::now();
         let last = begun + Duration::from_secs(LINGER_SECONDS_MAX);
         if !matches!(tokio::time::timeout_at(last, self.socket.shut()).await, Ok(Ok(()))) {
@@ -747,6 +761,13 @@ fn refuse_unknown(buffers: &mut RequestBuffers, request: &Request<'_>) -> (usize
         503,
         "the leader of a shard has changed or does not answer; the outcome of the request is unknown",
     );
+    (0, false)
+}
+
+/// Responds to a request that was still arriving or waiting when the node had to stop. The connection then closes.
+fn refuse_for_stop(buffers: &mut RequestBuffers, request: &Request<'_>) -> (usize, bool) {
+    buffers.response.begin(request.method == Method::Head);
+    refuse(&mut buffers.response, 503, "the node is stopping; send the request again");
     (0, false)
 }
 

@@ -25,7 +25,7 @@ pub struct Api {
     pub(super) server: Arc<Server>,
     pub(super) client: Arc<clients::Client>,
     pub(super) executor: tokio::sync::Mutex<Executor>,
-    presence: Arc<Presence>,
+    pub presence: Arc<Presence>,
     /// The sender of the current request.
     pub(super) requester: Mutex<Requester>,
     /// The version 2 signature of the current request.

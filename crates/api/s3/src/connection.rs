@@ -8,6 +8,8 @@
 //! upload for which only the leader has room. It also forwards a connection that begins with a request for the event stream. When the
 //! leader changes, forwarded connections end after the current request, and clients reconnect.
 //!
+//! When the node stops, a connection ends after its current request. If that cannot arrive in time, it gets status 503.
+//!
 //! Limits: a request head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
 //! [`XML_BYTES_MAX`]. Request and response bodies have the same minimum transfer rate as in the HTTP API.
 
@@ -35,6 +37,7 @@ use crate::withheld::{self, SecondPass};
 use crate::{browsers, forms, minio_paths, root_key, signature_v2, signature_v4, unread, workarounds, xml_body};
 use base::number::parse_u64;
 use clients::Client;
+use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
@@ -49,8 +52,9 @@ use service::forwarding::{ForwardResult, forward};
 use service::protocol::Accepted;
 use service::socket::{CLIENT_MIN_RATE, Socket};
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -154,7 +158,7 @@ impl ClientStream {
     /// Counts the bytes of a write, or fails it if it must not wait any longer.
     fn after_write(&mut self, ctx: &mut Context<'_>, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match written {
-            Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(killed())),
+            Poll::Pending if self.client.is_aborted(ctx) => Poll::Ready(Err(killed())),
             Poll::Pending => {
                 let timeout = || Box::pin(sleep(CLIENT_MIN_RATE.grace));
                 ready!(self.timeout.get_or_insert_with(timeout).as_mut().poll(ctx));
@@ -202,7 +206,9 @@ impl AsyncWrite for ClientStream {
 /// The first bytes of a connection. `None` if the client sends nothing.
 async fn first_bytes(socket: &mut Socket) -> Option<Vec<u8>> {
     let mut start = vec![0; listen::START_BYTES];
-    let bytes = timeout(Duration::from_secs(HEAD_SECONDS_MAX), socket.peek(&mut start)).await.ok()?.ok()?;
+    let client = Arc::clone(socket.client());
+    let peeking = client.unless_quiet(socket.peek(&mut start));
+    let bytes = timeout(Duration::from_secs(HEAD_SECONDS_MAX), peeking).await.ok()??.ok()?;
     start.truncate(bytes);
     (0 < bytes).then_some(start)
 }
@@ -252,6 +258,7 @@ async fn serve_until_unread(accepted: Accepted, buckets: Arc<StartupBuckets>) ->
     if server.must_forward() && !calls_leader && !is_local_check {
         let mut input = Vec::new();
         if forward(&mut executor, &mut socket, port, &mut input).await != ForwardResult::BecameLeader {
+            socket.close().await;
             return None;
         }
         socket.unread(&input);
@@ -276,7 +283,7 @@ async fn serve_requests(
     stream: ClientStream,
     is_local_check: bool,
 ) -> Option<Socket> {
-    let server = Arc::clone(&api.server);
+    let (server, client, presence) = (Arc::clone(&api.server), Arc::clone(&api.client), Arc::clone(&api.presence));
     let needs_leadership = !is_local_check && !api.calls_leader;
     let service = builder_of(&api, &CONFIG).build();
     let interim = Arc::clone(&stream.interim);
@@ -308,18 +315,35 @@ async fn serve_requests(
         .max_buf_size(HEAD_BYTES_MAX)
         .keep_alive(!is_local_check)
         .serve_connection(TokioIo::new(stream), handler);
-    let ended = tokio::select! {
-        ended = &mut served => ended,
-        () = server.await_leadership_loss(), if needs_leadership => {
-            Pin::new(&mut served).graceful_shutdown();
-            served.await
+    let is_stopping = client.unless_quiet(poll_fn(|ctx| {
+        // This registers the waker. `hyper` notices a kill when it reads or writes.
+        _ = client.is_killed(ctx);
+        Poll::<()>::Pending
+    }));
+    let mut closes = pin!(
+        async {
+            tokio::select! {
+                () = server.await_leadership_loss(), if needs_leadership => {}
+                _ = is_stopping => presence.stop.notify_one(),
+            }
         }
-        Some(request) = for_leader.recv() => {
-            let http1::Parts { io, read_buf, .. } = served.into_parts();
-            return io.into_inner().into_socket(unread::bytes_of(request, &read_buf));
+        .fuse()
+    );
+    let ended = loop {
+        tokio::select! {
+            biased;
+            ended = &mut served => break ended,
+            () = &mut closes => Pin::new(&mut served).graceful_shutdown(),
+            Some(request) = for_leader.recv() => {
+                let http1::Parts { io, read_buf, .. } = served.into_parts();
+                return io.into_inner().into_socket(unread::bytes_of(request, &read_buf));
+            }
         }
     };
     tracing::debug!(?ended, "S3 connection closed");
+    if client.is_stopping() {
+        served.into_parts().io.into_inner().into_socket(Vec::new())?.close().await;
+    }
     None
 }
 
@@ -388,9 +412,13 @@ async fn respond(
             }
         }
     };
+    if api.client.is_overdue() && response.status().is_client_error() {
+        // The rest of the body was not read. Clients do not repeat a request that is called malformed.
+        response = error_response(s3_error!(ServiceUnavailable, "the node is stopping; send the request again"))?;
+    }
     api.complete_error(&summary, &mut response);
     browsers::sandbox(&mut response);
-    if api.client.is_provisional() {
+    if api.client.is_provisional() || api.client.is_stopping() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     let id = HeaderValue::try_from(api.request_id.lock().clone()).expect("it has letters and digits");

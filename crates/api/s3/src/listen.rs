@@ -129,7 +129,7 @@ impl Subscription {
         Ok(lines)
     }
 
-    /// Sends events until the client leaves, loses its permission, its URL expires, or another node leads.
+    /// Sends events until the client leaves, loses its permission, its URL expires, the node stops, or another node leads.
     async fn stream(
         self,
         listener: Listener,
@@ -147,6 +147,7 @@ impl Subscription {
                 () = tokio::time::sleep_until(due) => Some(Vec::new()),
                 () = tokio::time::sleep(self.time_left()) => return,
                 () = sender.closed() => return,
+                () = self.api.presence.stop.notified() => return,
                 () = server.await_leadership_loss() => return,
             };
             let Some(messages) = messages else {

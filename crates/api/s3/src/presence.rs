@@ -10,6 +10,7 @@ use service::executor::Transport;
 use service::socket::{End, Stream};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The socket of a client, which its connection shares with the tasks of its requests.
@@ -17,11 +18,13 @@ pub struct Presence {
     /// `None` once the connection has ended.
     stream: Mutex<Option<Stream>>,
     received_at: Mutex<Instant>,
+    /// Notified when the node stops. A response without an end must end then.
+    pub stop: Notify,
 }
 
 impl Presence {
     pub fn new(stream: Stream) -> Presence {
-        Presence { stream: Mutex::new(Some(stream)), received_at: Mutex::new(Instant::now()) }
+        Presence { stream: Mutex::new(Some(stream)), received_at: Mutex::new(Instant::now()), stop: Notify::new() }
     }
 
     /// The socket, for the connection. It must not have called [`Presence::take`].

@@ -342,24 +342,69 @@ impl ClientRegistry {
         }
     }
 
-    /// Closes every connection, after it has sent the replies to the commands that have run. Waits up to `DRAIN_TIME_MAX`.
-    pub async fn close_all(&self) {
-        const POLL_INTERVAL: Duration = Duration::from_millis(2);
-        let open_ids: BTreeSet<u64> = {
+    /// Lets every connection end between two requests. After `timeout`, the others run no more commands, and have `DRAIN_TIME_MAX`
+    /// for their last replies. Returns their number.
+    pub async fn close_all(&self, timeout: Duration) -> usize {
+        {
             let mut connected = self.connected.lock();
             connected.is_stopping = true;
             // Their own nodes continue to serve them.
             connected.clients.retain(|_, client| !client.is_guest());
-            connected.clients.values().for_each(|client| client.drain());
-            connected.clients.keys().copied().collect()
-        };
-        let is_awaited = |client: &Arc<Client>| open_ids.contains(&client.id) && !client.is_own.load(Ordering::Relaxed);
-        let begun = tokio::time::Instant::now();
-        while begun.elapsed() < DRAIN_TIME_MAX && self.connected.lock().clients.values().any(is_awaited) {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            for client in connected.clients.values() {
+                let is_relayed = client.first_node.get().is_some() && client.is_forwarded.load(Ordering::Acquire);
+                if is_relayed || client.is_own.load(Ordering::Relaxed) {
+                    client.drain();
+                }
+            }
         }
+        let stop = |client: &Client| {
+            if !client.was_killed() {
+                client.stop();
+            }
+        };
+        let overdue_count = self.await_closed(timeout, stop).await;
+        let interrupt = |client: &Client| {
+            client.drain();
+            client.wake();
+        };
+        self.await_closed(DRAIN_TIME_MAX, interrupt).await;
         for client in self.connected.lock().clients.values() {
             client.kill();
+        }
+        overdue_count
+    }
+
+    /// Calls `urge` for each connection, repeatedly, until all have closed or `time_max` has passed. Returns how many are open.
+    async fn await_closed(&self, time_max: Duration, urge: impl Fn(&Client)) -> usize {
+        const POLL_INTERVAL: Duration = Duration::from_millis(2);
+        let begun = tokio::time::Instant::now();
+        loop {
+            let is_awaited = |client: &&Arc<Client>| !client.is_own.load(Ordering::Relaxed);
+            let open: Vec<Arc<Client>> = self.connected.lock().clients.values().filter(is_awaited).cloned().collect();
+            for client in &open {
+                urge(client);
+            }
+            if open.is_empty() || time_max <= begun.elapsed() {
+                return open.len();
+            }
+            // Waking them all must leave time for their requests.
+            tokio::time::sleep(POLL_INTERVAL * (1 + open.len() as u32 / 100)).await;
+        }
+    }
+
+    /// Lets the connections that a stopping member has forwarded end between two requests. Call it until they have.
+    pub fn stop_clients_of(&self, member: MemberId) {
+        let connected = self.connected.lock();
+        for client in connected.clients.values().filter(|client| client.first_node.get() == Some(&member)) {
+            client.stop();
+        }
+    }
+
+    /// Interrupts the connections that another node serves. It replies to what it has received.
+    pub fn drain_forwarded(&self) {
+        let connected = self.connected.lock();
+        for client in connected.clients.values().filter(|client| client.is_forwarded.load(Ordering::Acquire)) {
+            client.drain();
         }
     }
 

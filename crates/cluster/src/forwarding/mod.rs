@@ -16,6 +16,7 @@
 //! |---|---|
 //! | `relay.rs` | the first node's end of a link |
 //! | `unframed.rs` | forwarding without frames |
+//! | `stop.rs` | ends the forwarded connections of a stopping node |
 //! | `mixed/` | what only a cluster without the feature `failover` uses |
 //!
 //! The frames are in `net::link`, the leader's end in `net::forwarded`, and a client's state in `service::forwarding`.
@@ -24,6 +25,7 @@
 
 pub(crate) mod mixed;
 mod relay;
+pub(crate) mod stop;
 pub(crate) mod unframed;
 
 use crate::member::coordinator::{Coordinator, dial_member};
@@ -222,7 +224,7 @@ impl Opening<'_> {
 /// Serves a client that another node forwards without frames.
 pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream, source: Option<MemberId>) -> io::Result<()> {
     let (forwarded, port) = ForwardedClient::read(&mut stream).await?;
-    let (server, upstream) = (Arc::clone(&coordinator.server), Upstream::of(&stream)?);
+    let (server, upstream) = (Arc::clone(&coordinator.server), Upstream::of(&stream, source)?);
     serve_client(server, stream, upstream, forwarded, (port, false), await_death(coordinator, source)).await;
     Ok(())
 }
@@ -238,10 +240,14 @@ pub(crate) async fn await_death(coordinator: &Coordinator, source: Option<Member
 }
 
 /// Serves a client that another node forwards in frames.
-pub(crate) async fn serve_framed(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+pub(crate) async fn serve_framed(
+    coordinator: &Coordinator,
+    mut stream: Stream,
+    source: Option<MemberId>,
+) -> io::Result<()> {
     let (forwarded, port) = ForwardedClient::read_framed(&mut stream).await?;
     let stream = Stream::Forwarded(Box::new(ForwardedStream::new(stream)));
-    let upstream = Upstream::of(&stream)?;
+    let upstream = Upstream::of(&stream, source)?;
     serve_client(Arc::clone(&coordinator.server), stream, upstream, forwarded, (port, false), pending()).await;
     Ok(())
 }
@@ -252,12 +258,14 @@ pub(crate) struct Upstream {
     peer: SocketAddr,
     local: SocketAddr,
     descriptor: RawFd,
+    /// The member that has opened it, if it is known.
+    source: Option<MemberId>,
 }
 
 impl Upstream {
-    pub(crate) fn of(stream: &Stream) -> io::Result<Upstream> {
+    pub(crate) fn of(stream: &Stream, source: Option<MemberId>) -> io::Result<Upstream> {
         let tcp = stream.tcp();
-        Ok(Upstream { peer: tcp.peer_addr()?, local: tcp.local_addr()?, descriptor: tcp.as_raw_fd() })
+        Ok(Upstream { peer: tcp.peer_addr()?, local: tcp.local_addr()?, descriptor: tcp.as_raw_fd(), source })
     }
 }
 
@@ -277,6 +285,9 @@ pub(crate) async fn serve_client(
     let Some(client) = server.register_client(port, id, (peer, local), &upstream.descriptor) else {
         return;
     };
+    if let Some(source) = upstream.source {
+        client.set_first_node(source);
+    }
     let (clients, id) = (Arc::clone(&server.clients), client.id());
     let mut socket = Socket::new(stream, client);
     socket.read_ahead = forwarded.take_input().into();

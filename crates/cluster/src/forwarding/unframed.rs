@@ -21,7 +21,7 @@ pub(crate) async fn relay(replaced: impl Future<Output = ()>, socket: &mut Socke
     let activity = Activity::default();
     let mut upstream = Upstream { stream: upstream, activity: &activity };
     let (reader, writer) = tokio::io::split(stream);
-    let mut downstream = tokio::io::join(Requests { reader, client }, writer);
+    let mut downstream = tokio::io::join(Requests { reader, client, activity: &activity }, writer);
     tokio::select! {
         _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => {}
         () = killed => {}
@@ -44,15 +44,20 @@ async fn await_silent_ex_leader(replaced: impl Future<Output = ()>, activity: &A
 }
 
 /// The bytes that a client sends. They end when its connection drains: the leader then replies to what it has received, and
-/// closes the connection.
+/// closes the connection. A stopping node does not wait for a client to notice that.
 struct Requests<'c, R> {
     reader: R,
     client: &'c Client,
+    activity: &'c Activity,
 }
 
 impl<R: AsyncRead + Unpin> AsyncRead for Requests<'_, R> {
     fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.client.is_killed(ctx) { Poll::Ready(Ok(())) } else { Pin::new(&mut self.reader).poll_read(ctx, buf) }
+        let is_over = self.client.is_stopping() && self.activity.has_ended.load(Ordering::Relaxed);
+        if self.client.is_killed(ctx) || is_over {
+            return Poll::Ready(Ok(()));
+        }
+        Pin::new(&mut self.reader).poll_read(ctx, buf).map_ok(|()| self.client.wait_in_command(env::monotonic_ns()))
     }
 }
 
@@ -67,11 +72,15 @@ struct Activity {
     reads_count: AtomicU64,
     /// The last read found nothing. While the client is slow to read, the leader's connection is not read either.
     is_awaited: AtomicBool,
+    /// The leader has closed the connection.
+    has_ended: AtomicBool,
 }
 
 impl AsyncRead for Upstream<'_> {
     fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let room = buf.remaining();
         let read = Pin::new(&mut self.stream).poll_read(ctx, buf);
+        self.activity.has_ended.store(read.is_ready() && buf.remaining() == room, Ordering::Relaxed);
         self.activity.reads_count.fetch_add(u64::from(read.is_ready()), Ordering::Relaxed);
         self.activity.is_awaited.store(read.is_pending(), Ordering::Relaxed);
         read

@@ -154,7 +154,7 @@ impl ShardManager {
             .extension(|| ShardManager { table: Arc::clone(&server.process.shards), ..ShardManager::default() })
     }
 
-    fn coordinator(&self) -> io::Result<Arc<Coordinator>> {
+    pub(crate) fn coordinator(&self) -> io::Result<Arc<Coordinator>> {
         self.coordinator.get().and_then(Weak::upgrade).ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 

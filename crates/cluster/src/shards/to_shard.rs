@@ -118,9 +118,9 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream, source:
         return Err(io::ErrorKind::InvalidData.into());
     }
     if flagged_db & RELAYED != 0 {
-        return serve_relayed(server, epoch, forwarded, stream).await;
+        return serve_relayed(server, epoch, forwarded, stream, source).await;
     }
-    let upstream = Upstream::of(&stream)?;
+    let upstream = Upstream::of(&stream, source)?;
     serve_client(server, stream, upstream, forwarded, (port, true), await_death(coordinator, source)).await;
     Ok(())
 }
@@ -131,6 +131,7 @@ async fn serve_relayed(
     epoch: LeaderEpoch,
     login: ForwardedClient,
     mut stream: Stream,
+    source: Option<MemberId>,
 ) -> io::Result<()> {
     let addresses = (login.address().unwrap_or(stream.tcp().peer_addr()?), stream.tcp().local_addr()?);
     let Some(protocol) = server.protocol_of(Port::Amqp) else { return Ok(()) };
@@ -140,6 +141,9 @@ async fn serve_relayed(
     };
     // The relay has seen it log in, and closes it if it is silent.
     client.set_forwarded(true);
+    if let Some(source) = source {
+        client.set_first_node(source);
+    }
     let clients = Arc::clone(&server.clients);
     let id = client.id();
     if stream.write_u8(1).await.is_ok() && stream.flush().await.is_ok() {

@@ -26,6 +26,8 @@ pub const DEBUGGED_COUNT_MAX: usize = 8;
 /// Interval in milliseconds at which the thread of a slow script calls [`Surroundings::step_aside`] again, because no
 /// other thread may have been free before.
 const ASIDE_EVERY_MS: u64 = 100;
+/// While the server stops, a script that has not written may run for this long.
+const STOP_AFTER_MS: u64 = 1000;
 const BUSY_EVAL: &str = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 const BUSY_FUNCTION: &str = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
 /// The error for a script that does not fit the cache.
@@ -355,7 +357,7 @@ impl Scripts {
         Ok(())
     }
 
-    /// The process is about to end: stops all scripts and functions that have not written, and those that begin later.
+    /// The process is about to end: stops each script and function that has run for a second without writing.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
     }
@@ -498,7 +500,8 @@ impl Running {
             self.aside_at_ms.store(duration_ms + ASIDE_EVERY_MS, Ordering::Relaxed);
             surroundings.step_aside();
         }
-        let is_stopped = self.scripts.stopping.load(Ordering::Relaxed) && !self.has_written.load(Ordering::Relaxed);
+        let is_stopped =
+            self.scripts.is_stopping() && STOP_AFTER_MS <= duration_ms && !self.has_written.load(Ordering::Relaxed);
         let is_killed = self.is_killed.load(Ordering::Relaxed) || self.scripts.is_deposed.load(Ordering::Relaxed);
         (is_stopped || is_killed).then_some(Stop::Killed)
     }

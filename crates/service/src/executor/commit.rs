@@ -236,7 +236,11 @@ impl Executor {
         let (node, written) = (Arc::clone(&self.server.node), self.session.written);
         let client = Arc::clone(&self.client);
         let _held = client.hold();
-        let synced = self.unless_killed(transport, async move { node.durable(written).await }).await?;
+        let synced = match self.unless_killed(transport, node.durable(written)).await {
+            // The write has run, so its client needs the reply.
+            Err(End::Killed) => client.unless_aborted(node.durable(written)).await.ok_or(End::Killed)?,
+            synced => synced?,
+        };
         synced.inspect_err(|error| self.note_interrupted(error)).map_err(|_| End::Io)
     }
 

@@ -115,7 +115,8 @@ impl Executor {
     /// ready.
     async fn unless_closed<T>(&mut self, what: impl Future<Output = T>) -> Result<T, End> {
         let client = Arc::clone(&self.client);
-        let killed = poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(()) } else { Poll::Pending });
+        let killed =
+            poll_fn(|ctx| if client.is_killed(ctx) && !client.is_overdue() { Poll::Ready(()) } else { Poll::Pending });
         tokio::select! {
             done = what => Ok(done),
             () = killed => Err(End::Killed),

@@ -11,6 +11,7 @@
 use super::Executor;
 use crate::socket::{End, Socket};
 use clients::statistics::Counter;
+use std::sync::Arc;
 use std::time::Duration;
 
 impl Executor {
@@ -18,10 +19,12 @@ impl Executor {
     /// Bytes that the client sends meanwhile are dropped.
     ///
     /// # Errors
-    /// The connection must end: the client disconnected, it was killed, or too many bytes waited for it.
+    /// The connection must end: the client disconnected, it was killed, the node stops, or too many bytes waited for it.
     pub async fn wait_for_pushes(&mut self, socket: &mut Socket, quiet: Duration) -> Result<bool, End> {
         let quiet = std::pin::pin!(tokio::time::sleep(quiet));
-        let is_quiet = self.unless_killed_or_pushed(socket, quiet).await?.is_some();
+        let client = Arc::clone(&self.client);
+        let waited = client.unless_quiet(self.unless_killed_or_pushed(socket, quiet)).await;
+        let is_quiet = waited.filter(|_| !client.is_quiet()).ok_or(End::Killed)??.is_some();
         socket.take_read_ahead(&mut Vec::new(), usize::MAX);
         if !is_quiet {
             self.take_feed();

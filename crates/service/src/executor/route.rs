@@ -137,6 +137,12 @@ impl Executor {
         self.earlier_writes = self.writes();
     }
 
+    /// Whether a shard has written for an earlier command of this RESP pipeline.
+    pub(super) fn follows_write(&self) -> bool {
+        let ((earlier_end, earlier_count), (end, count)) = (self.earlier_writes, self.writes());
+        self.origin == Origin::Resp && (earlier_end < end || earlier_count < count)
+    }
+
     /// Whether the connection watches keys in another shard.
     pub(crate) fn watches_remotely(&self) -> bool {
         self.routing.as_ref().is_some_and(|routing| routing.watch.is_some())
@@ -180,12 +186,6 @@ impl Dispatcher<'_> {
     /// Sends the replies so far.
     fn flush(&mut self) -> BoxFuture<'_, Result<(), End>> {
         self.transport.flush(self.executor)
-    }
-
-    /// Whether a shard has written for an earlier command of this RESP pipeline.
-    fn follows_write(&self) -> bool {
-        let ((earlier_end, earlier_count), (end, count)) = (self.executor.earlier_writes, self.executor.writes());
-        self.executor.origin == Origin::Resp && (earlier_end < end || earlier_count < count)
     }
 
     /// Whether all data commands of this connection are routed, wherever shard 0 is.
@@ -275,7 +275,7 @@ impl Dispatcher<'_> {
             self.waiting_since_ns();
             self.executor.wait_for_unpause(is_held, self.transport).await?;
         }
-        let follows_write = self.follows_write();
+        let follows_write = self.executor.follows_write();
         self.executor.routing.iter_mut().for_each(|routing| routing.is_uncertain = false);
         let reply = if is_exec { self.route_exec(resolved).await } else { self.dispatch(resolved, args).await };
         let reply = match reply {

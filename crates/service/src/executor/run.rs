@@ -16,7 +16,7 @@ use super::fetch::Fetches;
 use super::observe::{NestedObserver, record_keys};
 use super::quotas::Throttled;
 use super::recovery::{LocalRun, request_of};
-use super::waits::{ABANDONED, NoSocket};
+use super::waits::NoSocket;
 use super::{Executor, Transport};
 use crate::socket::End;
 use base::{DbId, Wait, Waits};
@@ -382,7 +382,7 @@ impl Executor {
             }
         };
         self.note_wait(since_ns, transport).await;
-        let refused = refused.or(self.is_abandoned.then_some(ABANDONED));
+        let refused = refused.or_else(|| self.is_abandoned.then(|| self.abandonment_error()));
         self.recheck_memory(moment);
         self.session.begin_reply();
         let (mut start, revealed) = (self.out.len(), self.session.revealed);
@@ -599,7 +599,7 @@ impl Executor {
                     let server = Arc::clone(&self.server);
                     drop(pass.take());
                     let acquired = self.unless_killed(transport, server.acquire_keys(keys, mode)).await;
-                    match acquired.map_err(|end| self.end_before_run(end))? {
+                    match acquired.or_else(|end| self.refusal_after(end).map(Err))? {
                         Ok(ticket) => pass = Some(ticket),
                         Err(error) => {
                             let error = self.session.turn_away(resolved.spec, error);
@@ -643,7 +643,7 @@ impl Executor {
                 self.note_wait(held_since.unwrap_or(begun_ns), transport).await;
                 if self.is_abandoned {
                     self.has_reached_level = true;
-                    let error = self.session.turn_away(resolved.spec, ABANDONED);
+                    let error = self.session.turn_away(resolved.spec, self.abandonment_error());
                     return Ok(self.fail(&error));
                 }
             }

@@ -52,7 +52,6 @@ pub(super) const ABANDONED: engine::Error =
 
 /// How often a command is tried while a split holds its keys.
 const SPLIT_POLL_NS: u64 = 5_000_000;
-pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 const MONITOR_NOT_FORWARDED: &str =
     "ERR this command runs on the leader, and this connection monitors a follower. Send RESET first";
@@ -100,7 +99,7 @@ impl Transport for Socket {
     }
 
     fn has_closed(&mut self, ctx: &mut Context<'_>) -> bool {
-        self.stream.has_peer_closed(ctx)
+        self.has_given_up(ctx)
     }
 
     fn first_node(&mut self) -> Option<&mut ForwardedStream> {
@@ -186,7 +185,9 @@ impl Executor {
                 _ => self.session.flags_of(resolved.spec).is_held(),
             };
             if !self.fails_during_pause {
-                self.wait_for_unpause(is_held, transport).await.map_err(|end| self.end_before_run(end))?;
+                if let Err(end) = self.wait_for_unpause(is_held, transport).await {
+                    return self.refusal_after(end).map(Some);
+                }
             } else if self.server.clients.is_paused(is_held) {
                 return Ok(Some(engine::Error::text("TRYAGAIN clients are paused")));
             }
@@ -223,14 +224,16 @@ impl Executor {
         let client = Arc::clone(&self.client);
         let _held = client.hold();
         let since_ns = env::monotonic_ns();
-        let Ok(leader) =
-            self.unless_killed(transport, tokio::time::timeout(LEADER_WAIT_MAX, cluster.await_leader())).await?
-        else {
-            return Ok(Some(engine::Error::text(NO_LEADER)));
-        };
+        let leader =
+            match self.unless_killed(transport, tokio::time::timeout(LEADER_WAIT_MAX, cluster.await_leader())).await {
+                Ok(Ok(leader)) => leader,
+                Ok(Err(_)) => return Ok(Some(engine::Error::text(NO_LEADER))),
+                Err(end @ End::Killed) => return self.refusal_after(end).map(Some),
+                Err(end) => return Err(end),
+            };
         self.note_wait(since_ns, transport).await;
         match self.redirect(resolved, args) {
-            _ if self.is_abandoned => Ok(Some(ABANDONED)),
+            _ if self.is_abandoned => Ok(Some(self.abandonment_error())),
             _ if leader == cluster.me() => Ok(None),
             // A request of another protocol has the whole transaction in it.
             _ if self.session.transaction.is_some() && self.origin == Origin::Resp => Err(End::Killed),
@@ -268,7 +271,7 @@ impl Executor {
             )));
         }
         tokio::time::sleep(Duration::from_nanos(SPLIT_POLL_NS)).await;
-        if self.client.was_killed() { Err(End::Killed) } else { Ok(None) }
+        if self.client.was_killed() { self.refusal_after(End::Killed).map(Some) } else { Ok(None) }
     }
 
     pub(super) async fn wait_for_unpause(&mut self, is_write: bool, transport: &mut dyn Transport) -> Result<(), End> {
@@ -282,7 +285,10 @@ impl Executor {
         tokio::select! {
             // The pause of a former leader does not hold commands back from the new one.
             () = server.await_leadership_loss(), if self.stays && !self.calls_main => Ok(()),
-            unpaused = self.unless_killed(transport, server.clients.unpaused(&client, is_write)) => unpaused,
+            // The pause may outlast a stopping node.
+            unpaused = client.unless_quiet(self.unless_killed(transport, server.clients.unpaused(&client, is_write))) => {
+                unpaused.unwrap_or(Err(End::Killed))
+            }
             // Registered connections are closed instead.
             () = server.await_leadership_loss(), if is_detached => Err(End::Forwarded),
         }
@@ -310,7 +316,7 @@ impl Executor {
         transport: &mut dyn Transport,
         mut what: Pin<&mut impl Future<Output = T>>,
     ) -> Result<Option<T>, End> {
-        let client = &self.client;
+        let (client, follows_write) = (&self.client, self.follows_write());
         poll_fn(|ctx| {
             if client.is_killed(ctx) {
                 return Poll::Ready(Err(End::Killed));
@@ -320,6 +326,10 @@ impl Executor {
             }
             if client.feed.is_waiting() {
                 return Poll::Ready(Ok(None));
+            }
+            // A pipeline that has written needs all its replies (`stop.rs`).
+            if client.must_unblock() && !(follows_write && client.unblock(Unblock::Error)) {
+                return Poll::Ready(Err(End::Killed));
             }
             transport.poll_disconnect(ctx).map(Err)
         })
@@ -408,7 +418,7 @@ impl Executor {
     /// Ends a blocking command with the error of CLIENT UNBLOCK, and counts it as failed.
     fn reply_unblocked(&mut self) {
         let start = self.out.len();
-        self.reply_error(UNBLOCKED);
+        self.reply_error(self.unblocked_text());
         if let Some(number) = self.client.command() {
             self.server.statistics.failed_late(number, &self.out[start..]);
         }

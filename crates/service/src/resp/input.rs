@@ -9,6 +9,7 @@
 //! Invariant: bytes that a key refers to are never overwritten. Bytes that follow them go to a new buffer.
 
 use super::batch::Batch;
+use super::stop::is_in_multi;
 use super::{Connection, output};
 use crate::executor::IDLE_BUFFER_BYTES_MAX;
 use crate::socket::End;
@@ -103,8 +104,10 @@ impl Connection {
             return Err(End::OverLimit);
         }
         let (client, socket, input) = (&self.executor.client, &mut self.link.0, &mut self.input);
+        let is_between = input.is_empty() && !is_in_multi(&self.executor.session);
         let count = poll_fn(|ctx| {
-            let told = |is_killed: bool| match (is_killed, client.feed.is_waiting()) {
+            // The rest of an overdue pipeline gets errors.
+            let told = |is_killed: bool| match (is_killed && !client.is_overdue(), client.feed.is_waiting()) {
                 (true, _) => Poll::Ready(Err(End::Killed)),
                 (false, true) => Poll::Ready(Ok(None)),
                 (false, false) => Poll::Pending,
@@ -116,6 +119,9 @@ impl Connection {
                 Poll::Ready(read) => Poll::Ready(read.map(Some).map_err(End::from)),
                 Poll::Pending if socket.stream.forwarded().is_some_and(|stream| stream.is_recalled()) => {
                     Poll::Ready(Err(End::Forwarded))
+                }
+                Poll::Pending if client.is_quiet() && (is_between || client.was_killed()) => {
+                    Poll::Ready(Err(End::Killed))
                 }
                 // Pushes that arrive from here on wake this task.
                 Poll::Pending => told(client.is_killed(ctx)),

@@ -80,7 +80,7 @@ impl Transport for Flushing<'_> {
     }
 
     fn has_closed(&mut self, ctx: &mut Context<'_>) -> bool {
-        self.0.stream.has_peer_closed(ctx)
+        self.0.has_given_up(ctx)
     }
 
     fn flush<'f>(&'f mut self, executor: &'f mut Executor) -> BoxFuture<'f, Result<(), End>> {

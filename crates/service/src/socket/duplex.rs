@@ -96,6 +96,19 @@ impl Socket {
         Ok(())
     }
 
+    /// Sends everything, also if the connection drains.
+    ///
+    /// # Errors
+    /// As [`Socket::send_some`].
+    pub async fn send_rest(&mut self, unsent: &mut Unsent) -> Result<(), End> {
+        let (client, stream) = (&self.client, &mut self.stream);
+        let sending = poll_fn(|ctx| {
+            unsent.poll(client, stream, ctx)?;
+            if unsent.is_empty() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        });
+        client.unless_aborted(sending).await.unwrap_or(Err(End::Killed))
+    }
+
     /// Sends and receives until something has arrived, or the client has taken something. Returns how many bytes arrived
     /// behind those in `input`, which gets space for at least `bytes_wanted`. With 0, nothing is read.
     ///

@@ -5,13 +5,14 @@
 
 use super::{End, Socket, TURN_BYTES_MAX};
 use net::stream::{READ_BYTES, poll_read_into};
+use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Sleep, sleep, timeout};
 
 /// Most bytes that are read ahead while a command waits.
 const WAITING_BYTES_MAX: usize = 64 << 10;
@@ -27,6 +28,15 @@ impl Socket {
     /// later.
     pub(crate) fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
         self.poll_read_ahead(ctx, WAITING_BYTES_MAX)
+    }
+
+    /// Waits for the client's next bytes, and keeps them for the next read. Returns false if none arrive within `time`.
+    pub(crate) async fn has_input_within(&mut self, time: Duration) -> bool {
+        let arrival = poll_fn(|ctx| match self.poll_read_ahead(ctx, 1) {
+            Poll::Pending if self.read_ahead.is_empty() => Poll::Pending,
+            polled => Poll::Ready(polled.is_pending()),
+        });
+        timeout(time, arrival).await.unwrap_or(false)
     }
 
     /// Call this whenever a write is pending. After `STALL_TIME`, it reads ahead up to `bytes_max`.

@@ -12,6 +12,7 @@ use super::link::{Farewell, Link, Message, Opening, PING_INTERVAL, Progress, Rep
 use super::mirror::Mirror;
 use crate::peer::linger;
 use crate::refusal::Refusal;
+use crate::stop;
 use base::Truncated;
 use budget::Reservation;
 use clients::failures::Failure;
@@ -360,6 +361,12 @@ impl Relay {
     /// Ends the client's stream. Errors are ignored, because the connection ends in any case.
     async fn close(&mut self, farewell: Farewell) -> ControlFlow<()> {
         self.unlist();
+        if self.socket.client().is_overdue() {
+            let mut out = Vec::new();
+            stop::write_close(&mut out);
+            self.unsent.add(&mut out);
+            _ = self.socket.send_rest(&mut self.unsent).await;
+        }
         _ = self.socket.send_some(&mut self.unsent).await;
         if farewell != Farewell::Abrupt {
             _ = linger(&mut self.socket, &mut self.unsent, farewell).await;

@@ -141,6 +141,9 @@ async fn send_jobs(
             socket.send(&out, min_rate).await?;
             sent_at = Instant::now();
         }
+        if executor.client().is_stopping() {
+            return Err(End::Killed);
+        }
         executor.begin_turn();
         leased.forget_ended();
         jobs = match stream.prefetch.saturating_sub(leased.jobs.len()) {

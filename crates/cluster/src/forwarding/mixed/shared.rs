@@ -31,7 +31,7 @@ pub(super) async fn open(
 
 /// Serves the clients of a connection that another node has opened.
 pub(crate) async fn serve(coordinator: &Coordinator, stream: Stream) -> io::Result<()> {
-    let upstream = Upstream::of(&stream)?;
+    let upstream = Upstream::of(&stream, None)?;
     let accept = |mut channel| {
         let server = Arc::clone(&coordinator.server);
         net::tasks::spawn(async move {

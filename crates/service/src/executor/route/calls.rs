@@ -2,7 +2,6 @@
 
 use super::Dispatcher;
 use super::scripts::call_with_scripts;
-use crate::executor::waits::ABANDONED;
 use crate::executor::{Executor, NO_LEADER, Origin, root};
 use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
@@ -78,7 +77,7 @@ impl Retries {
 
     /// The error for a shard for which no more attempts are made.
     pub(super) fn exhausted(&self, executor: &Executor, shard: u32) -> Option<Error> {
-        if executor.is_abandoned { Some(ABANDONED) } else { self.timed_out(executor, shard) }
+        if executor.is_abandoned { Some(executor.abandonment_error()) } else { self.timed_out(executor, shard) }
     }
 
     /// The error for a shard that has had no leader for too long.
@@ -108,7 +107,13 @@ impl Retries {
         let first = self.failed.filter(|(_, last)| last.elapsed() < BLOCKED_AFTER).map_or(now, |(first, _)| first);
         self.failed = Some((first, now));
         let _ = timeout(RETRY_AFTER, self.changes.changed()).await; // Either ends the pause.
-        if executor.client.was_killed() { Err(End::Killed) } else { Ok(()) }
+        if executor.client.is_overdue() {
+            // Other commands of its pipeline may have run, and need their replies.
+            executor.refuse_further_commands();
+        } else if executor.client.was_killed() {
+            return Err(End::Killed);
+        }
+        Ok(())
     }
 
     /// As [`Retries::pause`]. The inner error is the reply if no more attempts are made.
@@ -383,7 +388,7 @@ impl Dispatcher<'_> {
         let mut reply = Reply::new(&mut out, self.executor.session.protocol);
         match how {
             Unblock::Timeout => reply.null_array(),
-            Unblock::Error => reply.error(crate::executor::waits::UNBLOCKED),
+            Unblock::Error => reply.error(self.executor.unblocked_text()),
         }
         out
     }

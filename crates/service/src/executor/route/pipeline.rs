@@ -232,7 +232,7 @@ impl Dispatcher<'_> {
         };
         let calls: Vec<Call> = parts.iter().map(call).collect();
         // A call whose outcome is unknown can count as a write, too.
-        let follows_write = self.follows_write();
+        let follows_write = self.executor.follows_write();
         let (mut refused, mut uncertain, part_count) = (Vec::new(), Vec::new(), parts.len());
         for (called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
             if !store_replies(items, &part, called) {

@@ -1,0 +1,75 @@
+//! Closes a connection whose node stops, so that its client loses and repeats nothing.
+//!
+//! ```text
+//! deliveries stop ─► arriving messages are stored, and delivered ones acknowledged ─► confirms, connection.close ─► close-ok
+//! ```
+//!
+//! The specification discards what arrives after connection.close. A publisher with confirms sends that again. One without them
+//! cannot know, so its channel still takes messages and acknowledgements until the client answers or is quiet.
+
+use crate::channel::Channel;
+use crate::connection::{AmqpConnection, Stage};
+use crate::peer::Peer;
+use crate::refusal::Refusal;
+use clients::{QUIET_TIME, WORKER_QUIET_TIME};
+use service::socket::End;
+use wire::amqp::{self, Method};
+
+/// Appends the connection.close of a stopping node.
+pub(crate) fn write_close(out: &mut Vec<u8>) {
+    let Refusal { code, text } = Refusal::connection_forced("broker forced connection closure with reason 'shutdown'");
+    amqp::write_method(out, 0, &Method::Close { code, text: text.as_bytes(), class: 0, method: 0 });
+}
+
+fn is_receiving(channel: &Channel) -> bool {
+    let has_uncommitted = channel.transaction.as_ref().is_some_and(|open| 0 < open.message_count);
+    channel.incoming.is_some() || has_uncommitted
+}
+
+impl AmqpConnection {
+    /// Sends connection.close, unless the client is in the middle of its work.
+    #[cold]
+    pub(super) async fn close_if_between_messages(&mut self) -> Result<(), End> {
+        let has_deliveries = self.channels.values().any(|channel| !channel.unacked.is_empty());
+        let is_working = has_deliveries && self.silence() < WORKER_QUIET_TIME;
+        if self.stage() != Stage::Ready || is_working || self.channels.values().any(is_receiving) {
+            return Ok(());
+        }
+        self.blocked_publish = None;
+        let is_answered = |channel: &Channel| channel.confirms.is_some() || channel.transaction.is_some();
+        let answered = self.channels.iter().filter(|(_, channel)| is_answered(channel));
+        for number in answered.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.confirm(number);
+            self.end_channel(number).await?;
+        }
+        write_close(&mut self.out);
+        self.enter(Stage::Closing);
+        Ok(())
+    }
+
+    /// Advances the close at the end of a turn. `has_input`: a part of a frame has arrived.
+    #[cold]
+    pub(super) async fn continue_stop(&mut self, has_input: bool) -> Result<(), End> {
+        if self.stage() == Stage::Ready {
+            return self.close_if_between_messages().await;
+        }
+        let is_quiet = QUIET_TIME <= self.silence().min(self.time_in_stage());
+        if is_quiet && !has_input && !self.channels.values().any(is_receiving) {
+            return Err(self.close_gracefully(End::Closed).await);
+        }
+        Ok(())
+    }
+
+    /// Sends the confirms and connection.close, when the time for the drain is over.
+    pub(super) async fn close_overdue(&mut self) {
+        if self.stage() != Stage::Ready || self.flush().await.is_err() {
+            return;
+        }
+        write_close(&mut self.out);
+        if let Peer::Client(socket, unsent) = &mut self.peer {
+            unsent.add(&mut self.out);
+            // The connection ends in either case.
+            _ = socket.send_rest(unsent).await;
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Ends the commands that still wait when the node stops.
+//!
+//! If the connection closes, libraries send the unanswered command to another node. But they send its whole pipeline. So if that
+//! has written, the command gets an error instead, and so does every command after it.
+//!
+//! Deliberately not here: when the connection closes (`resp/stop.rs`).
+
+use super::Executor;
+use super::waits::ABANDONED;
+use crate::socket::End;
+use engine::Error;
+
+/// The reply to a command that has not run.
+const STOPPING: Error = Error::text("TRYAGAIN the node is stopping, and the command has not run");
+const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+const UNBLOCKED_BY_STOP: &str = "UNBLOCKED the node is stopping";
+
+impl Executor {
+    /// Gives an error to every command that has not begun.
+    pub(crate) fn refuse_further_commands(&mut self) {
+        self.is_abandoned = true;
+    }
+
+    /// That error.
+    pub(super) fn abandonment_error(&self) -> Error {
+        if self.client.is_stopping() { STOPPING } else { ABANDONED }
+    }
+
+    /// The reply to a command whose wait has ended with `end` before it ran.
+    ///
+    /// # Errors
+    /// The connection ends instead.
+    pub(super) fn refusal_after(&mut self, end: End) -> Result<Error, End> {
+        let is_stop = matches!(end, End::Killed) && self.client.is_stopping() && !self.client.was_aborted();
+        if !is_stop || !self.follows_write() {
+            return Err(self.end_before_run(end));
+        }
+        self.refuse_further_commands();
+        Ok(STOPPING)
+    }
+
+    /// The error of a command that was unblocked.
+    pub(super) fn unblocked_text(&self) -> &'static str {
+        if self.client.is_stopping() { UNBLOCKED_BY_STOP } else { UNBLOCKED }
+    }
+}
