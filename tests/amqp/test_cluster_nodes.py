@@ -138,6 +138,28 @@ def test_transient_queues_and_exchanges_end_only_with_a_restart_of_all_nodes(sta
 
 
 @pytest.mark.elections
+def test_a_durable_auto_delete_queue_ends_with_its_consumer_when_all_nodes_are_killed(start_cluster):
+    cluster = start_cluster("--partitions 4", amqp=True)
+    with open_channel(cluster.follower()) as channel:
+        for queue in ("consumed", "unused"):
+            channel.queue_declare(queue, durable=True, auto_delete=True)
+            publish(channel, queue, 2)
+        received = consume(channel, "consumed")
+        receive_until(channel, lambda: received)
+        # No node may notice the end of another one.
+        for node in cluster.nodes:
+            node.pause()
+        for node in cluster.nodes:
+            node.kill()
+    cluster.heal()
+    cluster.wait_until_serving()
+    with open_channel(cluster.leader()) as channel:
+        assert count(channel, "unused") == 2
+        assert cluster.leader().call("AMQP", "TOPOLOGY", "amqp:topology")[::2] == [b"queue:unused"]
+        assert cluster.leader().call("EXISTS", "consumed") == 0
+
+
+@pytest.mark.elections
 def test_transient_queues_stay_while_the_only_node_that_has_not_restarted_hangs(start_cluster):
     cluster = start_cluster("--partitions 4", amqp=True)
     *restarted, hanging = cluster.nodes

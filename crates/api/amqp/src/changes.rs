@@ -14,7 +14,6 @@ use service::executor::{CallError, CommitToken, ErrorCode, ErrorReply, Executor,
 use service::shards::sessions::{Ticket, write_with_result};
 use service::socket::End;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::MutexGuard;
 
@@ -35,25 +34,6 @@ pub struct Changes<'c> {
     /// The ticket and the number of a receipt that the next change of rows leaves.
     pub(crate) receipt: Option<(Ticket, u64)>,
     _change_lock: MutexGuard<'c, ()>,
-}
-
-/// Deletes the keys that a publish has recreated for concurrently deleted queues. `deletions` is the value of
-/// [`Vhost::deletions`] when the message was routed.
-pub async fn delete_orphaned_keys<'q>(
-    broker: &Arc<Broker>,
-    vhost: &Vhost,
-    deletions: u64,
-    queues: impl Iterator<Item = &'q Name>,
-) {
-    if vhost.deletions.load(Ordering::SeqCst) == deletions {
-        return;
-    }
-    let is_gone = |queue: &Name| !vhost.topology.lock().uses_key(queue);
-    for queue in queues.filter(|queue| is_gone(queue)) {
-        let mut changes = begin(broker, vhost).await;
-        // If another node leads by now, the message was not confirmed.
-        _ = logged(changes.delete_orphaned_key(queue).await, "delete the key of a deleted queue");
-    }
 }
 
 /// The queue in which an exchange keeps messages, or [`rows::KEY`] if it has none.
@@ -250,18 +230,13 @@ impl Changes<'_> {
         if !self.vhost.topology.lock().queues.contains_key(name) {
             return Ok(0);
         }
+        let deletion_lock = self.vhost.deletion_lock.write().await;
         let (bindings, length) = self.remove_rows(&Target::Queue(Arc::clone(name)), rows::queue_field(name)).await?;
-        let queue = {
-            let mut topology = self.vhost.topology.lock();
-            // Under the lock, so that publishers that have found the queue notice.
-            self.vhost.deletions.fetch_add(1, Ordering::SeqCst);
-            topology.remove_queue(name)
-        };
+        let queue = self.vhost.topology.lock().remove_queue(name);
+        drop(deletion_lock);
         for consumer in queue.into_iter().flat_map(|queue| queue.consumers) {
             consumer.mailbox.put(Notification::Cancelled { channel: consumer.id.channel, tag: consumer.tag });
         }
-        // A publisher may have recreated the key before it could notice.
-        self.delete_orphaned_key(name).await?;
         self.delete_unbound(bindings).await?;
         Ok(length)
     }
@@ -274,20 +249,6 @@ impl Changes<'_> {
         }
         if logged(self.delete_queue(name).await, "delete an unused queue")?.is_none() {
             self.broker.schedule(self.vhost, name, Instant::now() + RETRY);
-        }
-        Ok(())
-    }
-
-    /// Deletes the key of a deleted queue, unless a client has declared the queue again.
-    async fn delete_orphaned_key(&mut self, queue: &[u8]) -> Result<(), CallError> {
-        let is_used = self.vhost.topology.lock().uses_key(queue);
-        let key = self.vhost.key(queue);
-        // A full disk refuses DEL even if there is nothing to delete.
-        if !is_used
-            && self.executor.query(&[b"EXISTS", &key]).await?.integer() != 0
-            && self.length(queue).await?.is_some()
-        {
-            self.executor.call(&[b"DEL", &key]).await?;
         }
         Ok(())
     }
@@ -310,19 +271,12 @@ impl Changes<'_> {
     pub async fn delete_exchange(&mut self, name: &Name) -> Result<(), CallError> {
         let mut names = vec![Arc::clone(name)];
         while let Some(name) = names.pop() {
+            let kind = self.vhost.topology.lock().exchanges.get(&name).map(|exchange| exchange.kind);
+            let has_queue = kind == Some(ExchangeKind::Delayed);
+            let _deletion_lock = if has_queue { Some(self.vhost.deletion_lock.write().await) } else { None };
             let (bindings, _) =
                 self.remove_rows(&Target::Exchange(Arc::clone(&name)), rows::exchange_field(&name)).await?;
-            let is_delayed = {
-                let mut topology = self.vhost.topology.lock();
-                let is_delayed = topology.exchanges.get(&name).is_some_and(|one| one.kind == ExchangeKind::Delayed);
-                // As for a queue, publishers that have found it must notice.
-                self.vhost.deletions.fetch_add(u64::from(is_delayed), Ordering::SeqCst);
-                topology.remove_exchange(&name);
-                is_delayed
-            };
-            if is_delayed {
-                self.delete_orphaned_key(&delayed::queue_of(&name)).await?;
-            }
+            self.vhost.topology.lock().remove_exchange(&name);
             names.extend(self.unbound(&bindings));
         }
         Ok(())

@@ -188,8 +188,6 @@ pub struct Transaction {
     pub replies: Vec<Incoming>,
     /// The memory that these replies take.
     pub reply_bytes: usize,
-    /// The number of queue deletions when the first message was routed.
-    pub deletions: u64,
     /// The [`Incoming::offset`] of the first message.
     pub first_offset: Option<u64>,
     /// The routes of the messages from there on. Only a session has them.

@@ -11,7 +11,6 @@
 //! prevents endless cycles.
 
 use crate::broker::{Broker, Vhost};
-use crate::changes;
 use crate::message::{Envelope, MessageReader, QueuedMessage, cc_keys};
 use crate::policy::Policy;
 use crate::publish::{Destination, address, routing_keys};
@@ -22,7 +21,6 @@ use service::shards::sessions::{Ticket, write_with_receipt};
 use service::socket::End;
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use values::queue::parse_id;
 use wire::amqp::fields::put_entry;
@@ -346,13 +344,8 @@ impl<'u> DeadLetterRouter<'u> {
         }
         let table = Table::of(&headers).expect("it was written here");
         let properties = Properties { headers: Some(table), expiration: None, ..old };
-        let (route, deletions) = {
-            let mut topology = self.vhost.topology.lock();
-            (
-                topology.route_all(exchange, &routing_keys(key, &properties), &properties),
-                self.vhost.deletions.load(Ordering::SeqCst),
-            )
-        };
+        let kept = self.vhost.keep_queues().await;
+        let route = self.vhost.topology.lock().route_all(exchange, &routing_keys(key, &properties), &properties);
         let routed = route.iter().flat_map(|route| route.iter()).filter(|one| !is_cycle(&table, &one.queue));
         let targets: Vec<Destination> = routed.map(|routed| address(routed, &properties, None)).collect();
         let mut bytes = Vec::new();
@@ -374,8 +367,9 @@ impl<'u> DeadLetterRouter<'u> {
             refusals.receipt,
         )
         .await;
+        drop(kept);
         if matches!(result, MoveResult::Moved) {
-            after_move(self.broker, self.vhost, &targets, deletions).await;
+            after_move(self.broker, self.vhost, &targets).await;
             for one in full {
                 one.router(self.broker, self.vhost).copy_refused(&moved, refusals).await;
             }
@@ -384,7 +378,8 @@ impl<'u> DeadLetterRouter<'u> {
     }
 }
 
-/// Adds a message to its targets, and atomically removes it from the key `source` unless its id is empty.
+/// Adds a message to its targets, and atomically removes it from the key `source` unless its id is empty. The caller has held
+/// [`Vhost::keep_queues`] since it routed the message.
 pub async fn move_message(
     executor: &mut Executor,
     source: &[u8],
@@ -416,9 +411,8 @@ pub async fn move_message(
     }
 }
 
-/// Completes [`move_message`]. `deletions` is the value of [`Vhost::deletions`] when the message was routed.
-pub async fn after_move(broker: &Arc<Broker>, vhost: &Vhost, targets: &[Destination], deletions: u64) {
-    changes::delete_orphaned_keys(broker, vhost, deletions, targets.iter().map(Destination::queue)).await;
+/// Completes [`move_message`].
+pub async fn after_move(broker: &Arc<Broker>, vhost: &Vhost, targets: &[Destination]) {
     for one in targets {
         one.after_publish(broker, vhost, true).await;
     }

@@ -17,7 +17,6 @@ use crate::topology::Name;
 use base::number::{parse_i64, parse_u64};
 use service::executor::{CallError, Executor};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use wire::amqp::fields::put_entry;
 use wire::amqp::{FieldValue, Properties, Table};
@@ -104,17 +103,16 @@ async fn route(
     let (mut headers, mut bytes) = (Vec::new(), Vec::new());
     let properties = after_delay(&Properties::decode(message.envelope.properties).unwrap_or_default(), &mut headers);
     let (exchange, keys) = (exchange_of(queue).unwrap_or(queue), routing_keys(message.envelope.key, &properties));
-    let (route, deletions) = {
-        let mut topology = vhost.topology.lock();
-        (topology.route_all(exchange, &keys, &properties).unwrap_or_default(), vhost.deletions.load(Ordering::SeqCst))
-    };
+    let kept = vhost.keep_queues().await;
+    let route = vhost.topology.lock().route_all(exchange, &keys, &properties).unwrap_or_default();
     let expiration_ms = properties.expiration.and_then(parse_u64);
     let targets: Vec<Destination> = route.iter().map(|one| address(one, &properties, expiration_ms)).collect();
     properties.encode(&mut bytes);
     let moved = QueuedMessage { envelope: Envelope { properties: &bytes, ..message.envelope }, ..*message };
     let result = move_message(executor, &vhost.key(queue), &moved, &targets, true, None).await;
+    drop(kept);
     if matches!(result, MoveResult::Moved) {
-        dead_letters::after_move(broker, vhost, &targets, deletions).await;
+        dead_letters::after_move(broker, vhost, &targets).await;
     }
     result
 }

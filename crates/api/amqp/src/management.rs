@@ -74,17 +74,18 @@ pub async fn publish(
         access.check_direct_reply()?;
         return Ok(broker.deliver_direct_reply(access.vhost(), key, &bytes, body, None));
     }
-    let (route, deletions) = route(access, exchange, key, properties)?;
+    let kept = access.vhost().keep_queues().await;
+    let route = route(access, exchange, key, properties)?;
     if route.is_empty() {
         return Ok(false);
     }
     let targets: Vec<Destination> = route.iter().map(|one| address(one, properties, expiration_ms)).collect();
     let envelope = Envelope { exchange, key, properties: &bytes };
     envelope.encode(&mut encoded);
-    let publication = Publication { envelope, headers: &encoded, body, targets: &targets, deletions, receipt: None };
+    let publication = Publication { envelope, headers: &encoded, body, targets: &targets, receipt: None };
     // The user needs no permission for the queues that are bound to the exchange.
     let mut executor = broker.executor(access.vhost());
-    let is_complete = publication.store(broker, access.vhost(), &mut executor).await?;
+    let is_complete = publication.store(broker, access.vhost(), kept, &mut executor).await?;
     client.depend_on(executor.commit_token());
     if !is_complete {
         return Err(Refusal::precondition_failed("Unable to publish message. Check queue limits.").into());

@@ -1,6 +1,5 @@
 //! Dispatches the basic, confirm and tx methods to `publish.rs` and `consume.rs`, and commits transactions.
 
-use crate::changes;
 use crate::channel::{Confirms, Settlement, Transaction};
 use crate::connection::AmqpConnection;
 use crate::consume::ConsumeOptions;
@@ -157,8 +156,6 @@ impl AmqpConnection {
         self.settle(Settlement::Requeue, returned.into_iter()).await?;
         self.settle(Settlement::Reject, rejected.into_iter()).await?;
         let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
-        let queues = transaction.targets.iter().map(|(_, one)| one.queue());
-        changes::delete_orphaned_keys(&broker, &vhost, transaction.deletions, queues).await;
         for (_, one) in transaction.targets.iter().filter(|(_, one)| one.needs_after_publish()) {
             one.after_publish(&broker, &vhost, false).await;
         }
@@ -179,6 +176,9 @@ impl AmqpConnection {
             self.access().check_direct_reply()?;
         }
         let Transaction { messages, targets, settled, .. } = transaction;
+        let vhost = self.vhost();
+        let _kept = vhost.keep_queues().await;
+        let targets: Vec<_> = targets.iter().filter(|(_, one)| one.exists(&vhost)).collect();
         let terms: Vec<String> = targets.iter().map(|(index, one)| format!("{index} {}", one.terms())).collect();
         let mut args: Vec<&[u8]> = vec![b"AMQP", b"COMMIT", messages];
         for ((_, one), terms) in targets.iter().zip(&terms) {
@@ -193,7 +193,7 @@ impl AmqpConnection {
         }
         let written = self.write_allowed(&args).await;
         if matches!(&written, Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen) {
-            count_refused(&self.vhost(), targets.iter().map(|(_, one)| one));
+            count_refused(&vhost, targets.iter().map(|(_, one)| one));
         }
         written?;
         self.awaits_sync |= needs_sync(&self.broker, targets.iter().map(|(_, one)| one));

@@ -19,6 +19,7 @@ use crate::policy::Policy;
 use crate::refusal::{MethodError, Refusal};
 use crate::store::{Publication, needs_sync};
 use crate::topology::{Name, Route, Routed};
+use crate::vhosts::KeptQueues;
 use base::Reader;
 use base::codec::put_bytes;
 use base::number::parse_u64;
@@ -27,7 +28,6 @@ use service::executor::{CallError, ErrorCode, Executor, root};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use values::queue::BATCH_JOBS_MAX;
 use wire::amqp::{self, FieldValue, Method, Properties};
@@ -86,6 +86,11 @@ impl Destination {
     /// The queue.
     pub fn queue(&self) -> &Name {
         &self.routed.queue
+    }
+
+    /// Whether the queue has not been deleted since the message was routed.
+    pub fn exists(&self, vhost: &Vhost) -> bool {
+        vhost.topology.lock().has(&self.routed)
     }
 
     /// The key of the queue.
@@ -196,13 +201,8 @@ pub fn validate_properties(access: &Access, login: &str, properties: &Properties
 }
 
 /// The queues that get a message: by its routing key, and by those in its headers `CC` and `BCC`.
-/// Also returns how many queues had been deleted by then. Refuses a message that the user may not send.
-pub fn route(
-    access: &Access,
-    exchange: &[u8],
-    key: &[u8],
-    properties: &Properties<'_>,
-) -> Result<(Route, u64), Refusal> {
+/// Refuses a message that the user may not send.
+pub fn route(access: &Access, exchange: &[u8], key: &[u8], properties: &Properties<'_>) -> Result<Route, Refusal> {
     validate_cc(properties)?;
     let keys = routing_keys(key, properties);
     let is_granted = access.grants_publish(exchange, &keys);
@@ -211,7 +211,6 @@ pub fn route(
     }
     let vhost = access.vhost();
     let mut topology = vhost.topology.lock();
-    let deletions = vhost.deletions.load(Ordering::SeqCst);
     let name = || String::from_utf8_lossy(exchange).into_owned();
     if topology.exchanges.get(exchange).is_some_and(|exchange| exchange.is_internal) {
         return Err(Refusal::access_refused(format_args!(
@@ -226,7 +225,7 @@ pub fn route(
     if !is_granted {
         access.check_dead_letter_route(&mut topology, &route, &keys, properties)?;
     }
-    Ok((route, deletions))
+    Ok(route)
 }
 
 impl AmqpConnection {
@@ -282,13 +281,13 @@ impl AmqpConnection {
         number: u16,
         message: &Incoming,
         properties: &Properties<'_>,
-    ) -> Result<ControlFlow<PublishResult, (Route, u64)>, MethodError> {
+    ) -> Result<ControlFlow<PublishResult, Route>, MethodError> {
         let is_overtaken = self.is_overtaken(number);
         let found = match self.kept_route(number)? {
             Some(kept) => Ok(kept),
             None => route(self.access(), &message.exchange, &message.key, properties),
         };
-        let is_unroutable = found.as_ref().is_ok_and(|(route, _)| route.is_empty());
+        let is_unroutable = found.as_ref().is_ok_and(|route| route.is_empty());
         let channel = self.channel(number);
         if channel.transaction.is_none() {
             if !is_unroutable && !is_overtaken {
@@ -315,7 +314,7 @@ impl AmqpConnection {
         if !is_overtaken && self.executor.server().growth_refusal().is_some() {
             return Ok(ControlFlow::Break(PublishResult::Blocked));
         }
-        self.keep_route(number, message.offset, &found.0);
+        self.keep_route(number, message.offset, &found);
         Ok(ControlFlow::Continue(found))
     }
 
@@ -331,7 +330,9 @@ impl AmqpConnection {
             self.reply_directly(number, message)?;
             return Ok(PublishResult::Accepted);
         }
-        let (route, deletions) = match self.route_message(number, message, &properties)? {
+        let vhost = self.vhost();
+        let kept = vhost.keep_queues().await;
+        let route = match self.route_message(number, message, &properties)? {
             ControlFlow::Continue(found) => found,
             ControlFlow::Break(result) => return Ok(result),
         };
@@ -348,20 +349,25 @@ impl AmqpConnection {
         Envelope { exchange, key, properties: bytes }.encode(&mut envelope);
         let targets: Vec<Destination> = route.iter().map(|one| address(one, &properties, expiration_ms)).collect();
         if self.channel(number).transaction.is_some() {
-            self.add_to_transaction(number, message, &envelope, targets, deletions)?;
+            self.add_to_transaction(number, message, &envelope, targets)?;
             return Ok(PublishResult::Accepted);
         }
         let receipt = self.peer.uplink().map(|uplink| (uplink.ticket, self.offset));
         let (headers, envelope) = (&envelope, Envelope { exchange, key, properties: bytes });
-        self.store(number, &Publication { envelope, headers, body, targets: &targets, deletions, receipt }).await
+        self.store(number, &vhost, kept, &Publication { envelope, headers, body, targets: &targets, receipt }).await
     }
 
     /// Stores a message that [`route`] has allowed. The user needs no permission for the queues that are bound to an exchange.
-    async fn store(&mut self, number: u16, publication: &Publication<'_>) -> Result<PublishResult, MethodError> {
-        let vhost = self.vhost();
+    async fn store(
+        &mut self,
+        number: u16,
+        vhost: &Vhost,
+        kept: KeptQueues<'_>,
+        publication: &Publication<'_>,
+    ) -> Result<PublishResult, MethodError> {
         let session = self.executor.session();
         let user = session.user.is_limited().then(|| std::mem::replace(&mut session.user, Arc::clone(root())));
-        let stored = publication.store(&self.broker, &vhost, &mut self.executor).await;
+        let stored = publication.store(&self.broker, vhost, kept, &mut self.executor).await;
         if let Some(user) = user {
             self.executor.session().user = user;
         }
@@ -427,7 +433,6 @@ impl AmqpConnection {
         Incoming { exchange, body, is_mandatory, .. }: &Incoming,
         envelope: &[u8],
         targets: Vec<Destination>,
-        deletions: u64,
     ) -> Result<(), Refusal> {
         self.check_transaction_size(envelope.len() + body.len())?;
         let transaction = self.channel(number).transaction.get_or_insert_default();
@@ -435,9 +440,6 @@ impl AmqpConnection {
             return Err(Refusal::precondition_failed(format_args!(
                 "a transaction may add at most {BATCH_JOBS_MAX} messages to queues"
             )));
-        }
-        if transaction.message_count == 0 {
-            transaction.deletions = deletions;
         }
         if exchange.is_empty() {
             transaction.destinations.extend(targets.iter().map(|one| (Resource::Queue, Arc::clone(one.queue()))));
@@ -460,7 +462,7 @@ impl AmqpConnection {
     pub(super) fn return_unroutable(&mut self, number: u16, transaction: &Transaction) {
         let vhost = self.vhost();
         for (offset, targets) in &transaction.mandatory {
-            if transaction.targets[targets.clone()].iter().any(|(_, one)| vhost.topology.lock().uses_key(one.queue())) {
+            if transaction.targets[targets.clone()].iter().any(|(_, one)| one.exists(&vhost)) {
                 continue;
             }
             let mut reader = Reader::new(&transaction.messages[*offset..]);

@@ -12,11 +12,11 @@
 //! - No queue both stores a message and dead-letters it as refused.
 
 use crate::broker::{Broker, Vhost};
-use crate::changes;
 use crate::dead_letters::Refusals;
 use crate::failover::uplink::refusal_number;
 use crate::message::{Envelope, QueuedMessage};
 use crate::publish::Destination;
+use crate::vhosts::KeptQueues;
 use config::SettingId;
 use service::executor::{CallError, ErrorCode, Executor};
 use service::shards::sessions::{Ticket, write_with_receipt};
@@ -35,8 +35,6 @@ pub struct Publication<'p> {
     pub body: &'p [u8],
     /// Its queues.
     pub targets: &'p [Destination],
-    /// The value of [`Vhost::deletions`] when it was routed.
-    pub deletions: u64,
     /// In a session, the ticket and the offset after the message's last frame.
     pub receipt: Option<(Ticket, u64)>,
 }
@@ -57,11 +55,17 @@ pub fn count_refused<'d>(vhost: &Vhost, targets: impl Iterator<Item = &'d Destin
 
 impl Publication<'_> {
     /// Stores the message in each queue that has room, with a privileged `executor`. Returns whether all of them had room. If a
-    /// queue is paused, none gets the message.
+    /// queue is paused, none gets the message. `kept` was taken before the message was routed.
     ///
     /// # Errors
     /// No queue has the message, unless the connection has ended.
-    pub async fn store(&self, broker: &Arc<Broker>, vhost: &Vhost, executor: &mut Executor) -> Result<bool, CallError> {
+    pub async fn store(
+        &self,
+        broker: &Arc<Broker>,
+        vhost: &Vhost,
+        kept: KeptQueues<'_>,
+        executor: &mut Executor,
+    ) -> Result<bool, CallError> {
         let (mut open, mut full): (Vec<&Destination>, Vec<&Destination>) = (self.targets.iter().collect(), Vec::new());
         let mut is_complete = true;
         for attempt in 1..=ATTEMPTS_MAX {
@@ -82,7 +86,7 @@ impl Publication<'_> {
                 break;
             }
         }
-        changes::delete_orphaned_keys(broker, vhost, self.deletions, open.iter().map(|one| one.queue())).await;
+        drop(kept);
         for one in open.iter().filter(|one| one.needs_after_publish()) {
             one.after_publish(broker, vhost, false).await;
         }

@@ -26,6 +26,7 @@ use engine::credit::Credit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use wire::amqp::{FieldValue, Properties, Table};
 
@@ -34,6 +35,17 @@ pub type Name = Arc<[u8]>;
 
 /// Batch size for a consumer that shares its queue with others.
 pub(crate) const BATCH_MESSAGES_SHARED: u32 = 10;
+
+/// Distinguishes a queue or an exchange from others that have had its name. It is not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeclarationId(u64);
+
+impl DeclarationId {
+    fn next() -> DeclarationId {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        DeclarationId(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
 
 /// How an exchange chooses among its bindings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +97,8 @@ impl ExchangeKind {
 /// An exchange.
 #[derive(Clone, Debug)]
 pub struct Exchange {
+    /// Its identity.
+    pub id: DeclarationId,
     /// Its type.
     pub kind: ExchangeKind,
     /// The type by which it chooses bindings. It is `Delayed` only if `x-delayed-type` is invalid.
@@ -111,6 +125,7 @@ impl Exchange {
         let (bindings, routes) = (Bindings::new(routes_as == ExchangeKind::Topic), HashMap::new());
         let (is_durable, is_auto_delete, is_internal) = (true, false, false);
         Exchange {
+            id: DeclarationId::next(),
             kind,
             routes_as,
             is_durable,
@@ -175,6 +190,7 @@ impl Consumer {
 /// A queue that was declared.
 #[derive(Clone)]
 pub struct Queue {
+    id: DeclarationId,
     /// It survives a restart.
     pub is_durable: bool,
     /// It is deleted with its last consumer.
@@ -211,6 +227,7 @@ impl Queue {
         let StoredQueue { is_durable, is_auto_delete, was_consumed, arguments, .. } = stored;
         let (policy, consumers, used_at) = (Arc::new(policy), Vec::new(), Instant::now());
         Queue {
+            id: DeclarationId::next(),
             is_durable,
             is_auto_delete,
             owner,
@@ -373,6 +390,8 @@ pub struct Routed {
     pub queue: Name,
     /// Its key.
     pub key: Name,
+    /// The queue, or the delayed-message exchange, that had this key when the message was routed.
+    pub id: DeclarationId,
     /// Its effective settings.
     pub policy: Arc<Policy>,
     /// It survives a restart.
@@ -546,6 +565,7 @@ impl Topology {
 
     /// A queue as a part of a route. `None` if it does not exist.
     pub(crate) fn routed(&self, queue: Name, delay_ms: Option<u64>) -> Option<Routed> {
+        let id = self.user_of_key(&queue)?;
         let (policy, is_durable) = match delay_ms {
             Some(_) => (Arc::default(), true),
             None => self.queues.get(&queue).map(|declared| (Arc::clone(&declared.policy), declared.is_durable))?,
@@ -555,7 +575,7 @@ impl Topology {
         } else {
             [&self.key_prefix[..], &queue].concat().into()
         };
-        Some(Routed { queue, key, policy, is_durable, delay_ms })
+        Some(Routed { queue, key, id, policy, is_durable, delay_ms })
     }
 
     /// Whether a message in these queues can be dead-lettered to the default exchange with its own routing keys.
@@ -583,8 +603,18 @@ impl Topology {
 
     /// Whether the key `name` is a declared queue, or the queue of a delayed-message exchange.
     pub fn uses_key(&self, name: &[u8]) -> bool {
-        let exchange = || self.exchanges.get(delayed::exchange_of(name)?);
-        self.queues.contains_key(name) || exchange().is_some_and(|one| one.kind == ExchangeKind::Delayed)
+        self.user_of_key(name).is_some()
+    }
+
+    fn user_of_key(&self, name: &[u8]) -> Option<DeclarationId> {
+        let delayed =
+            || self.exchanges.get(delayed::exchange_of(name)?).filter(|one| one.kind == ExchangeKind::Delayed);
+        self.queues.get(name).map(|queue| queue.id).or_else(|| delayed().map(|exchange| exchange.id))
+    }
+
+    /// Whether the queue of a route still exists. A later one of the same name does not count.
+    pub(crate) fn has(&self, routed: &Routed) -> bool {
+        self.user_of_key(&routed.queue) == Some(routed.id)
     }
 
     /// Adds a queue.

@@ -41,6 +41,9 @@ pub struct Metadata {
     pub tags: Vec<String>,
 }
 
+/// While it exists, no queue of a virtual host is deleted.
+pub(crate) type KeptQueues<'v> = tokio::sync::RwLockReadGuard<'v, ()>;
+
 /// A virtual host.
 pub struct Vhost {
     /// Identifies it in this process. A host that is deleted and created again has another id.
@@ -57,8 +60,8 @@ pub struct Vhost {
     pub topology: Mutex<Topology>,
     /// Serializes topology changes.
     pub change_lock: tokio::sync::Mutex<()>,
-    /// How many queues were deleted.
-    pub deletions: AtomicU64,
+    /// Exclusive while a queue is deleted. See [`Vhost::keep_queues`].
+    pub(crate) deletion_lock: tokio::sync::RwLock<()>,
     is_deleted: AtomicBool,
 }
 
@@ -73,7 +76,7 @@ impl Vhost {
             topology: Mutex::new(Topology::new().with_key_prefix(&prefix)),
             prefix,
             change_lock: tokio::sync::Mutex::new(()),
-            deletions: AtomicU64::new(0),
+            deletion_lock: tokio::sync::RwLock::new(()),
             is_deleted: AtomicBool::new(false),
         })
     }
@@ -95,6 +98,14 @@ impl Vhost {
     /// Whether it is a named virtual host.
     pub fn is_named(&self) -> bool {
         !self.prefix.is_empty()
+    }
+
+    /// Delays the deletion of queues. Hold the result from the routing of a message until it is stored. Otherwise the message could
+    /// recreate the key of a deleted queue, and the next queue of that name would have it.
+    ///
+    /// Drop it before any dead-lettering or topology change: behind a waiting deletion, a second call would never return.
+    pub(crate) async fn keep_queues(&self) -> KeptQueues<'_> {
+        self.deletion_lock.read().await
     }
 
     /// Whether it has been deleted.

@@ -29,7 +29,6 @@ use clients::failures::Failure;
 use service::shards::sessions::{ResolveError, Ticket};
 use service::socket::End;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 use wire::amqp::Method;
 
@@ -117,8 +116,7 @@ fn decode_route(bytes: &[u8], topology: &Topology) -> Result<Route, Truncated> {
     let mut reader = Reader::new(bytes);
     let mut route = Vec::new();
     for _ in 0..reader.varint()? {
-        let routed = topology.routed(reader.bytes()?.into(), reader.varint()?.checked_sub(1));
-        route.extend(routed.filter(|one| topology.uses_key(&one.queue)));
+        route.extend(topology.routed(reader.bytes()?.into(), reader.varint()?.checked_sub(1)));
     }
     Ok(route.into())
 }
@@ -236,13 +234,13 @@ fn restore_delivery(
 }
 
 impl AmqpConnection {
-    /// The route that an earlier session has found for the next message of a transaction, and the number of deleted queues.
-    pub(crate) fn kept_route(&self, number: u16) -> Result<Option<(Route, u64)>, Truncated> {
+    /// The route that an earlier session has found for the next message of a transaction.
+    pub(crate) fn kept_route(&self, number: u16) -> Result<Option<Route>, Truncated> {
         let upcoming = self.channels.get(&number).and_then(|channel| channel.transaction.as_ref()?.routes.upcoming());
         let Some(bytes) = upcoming else { return Ok(None) };
         let vhost = self.vhost();
         let topology = vhost.topology.lock();
-        Ok(Some((decode_route(bytes, &topology)?, vhost.deletions.load(Ordering::SeqCst))))
+        decode_route(bytes, &topology).map(Some)
     }
 
     /// Keeps the route of a message in a session's transaction. The relay keeps its frames, from `offset` on.
