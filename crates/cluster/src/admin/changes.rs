@@ -60,6 +60,7 @@ pub async fn change(server: &Arc<Server>, change: ClusterChange) -> Result<Chang
                 check_blob_files_remain(cluster, MemberId(id)).await?;
             }
             if id == view.me && has_heirs {
+                crate::shards::ShardManager::of(server).prepare_transfer(server.shard()).await;
                 transfer_leadership(cluster, None).await?;
                 return Ok(Changed::Elsewhere);
             }

@@ -73,6 +73,8 @@ pub async fn transfer_leadership(server: &Server) {
     for replica in &replicas {
         replica.server.scripts().stop();
     }
+    let relays = shards.relays();
+    join_all(relays.iter().map(|relay| relay.outbox.await_caught_up()).collect::<Vec<_>>()).await;
     let clusters = server.node.cluster.iter().chain(replicas.iter().map(|replica| replica.cluster()));
     join_all(clusters.map(|cluster| shards.resign(cluster)).collect::<Vec<_>>()).await;
     shards.deliver_report().await;

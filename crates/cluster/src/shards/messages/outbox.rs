@@ -1,7 +1,7 @@
 //! Decides which nodes get the messages, events and invalidations of a replica, and when a publisher may get its reply.
 //!
 //! A reply waits until all nodes have the message. A node that takes longer than a second is *stalled*: replies no longer wait
-//! for it, and all nodes learn that. If this leader fails before it has caught up, the next one has it close its subscribers.
+//! for it until it is less than a second behind, and all nodes learn that. If this leader fails before it has caught up, the next one has it close its subscribers.
 
 use super::notes;
 use super::packet::{Group, put_changes, put_message, unsubscribed_item};
@@ -256,8 +256,7 @@ impl Outbox {
 
     async fn await_stream(&self, stream: &Stream, wanted: u64) {
         let mut progress = stream.progress.subscribe();
-        let ended =
-            progress.wait_for(|progress| wanted <= progress.done || progress.is_failing || progress.is_stalled());
+        let ended = progress.wait_for(|progress| wanted <= progress.done || progress.is_skipped());
         drop(timeout(REPLY_DELAY_MAX, ended).await); // The progress tells what has happened.
         let seen = *progress.borrow();
         if wanted <= seen.done {
@@ -267,7 +266,10 @@ impl Outbox {
         if !seen.is_stalled() && !self.is_confirmed_leader().await {
             return drop(progress.wait_for(|progress| wanted <= progress.done).await);
         }
-        stream.progress.send_modify(|progress| progress.excused = progress.excused.max(wanted));
+        stream.progress.send_modify(|progress| {
+            progress.excused = progress.excused.max(wanted);
+            progress.is_prompt &= wanted <= progress.done;
+        });
         if !seen.is_stalled() {
             drop(timeout(REPLY_DELAY_MAX, self.announce_and_wait()).await); // A majority has just answered.
         }
@@ -278,7 +280,7 @@ impl Outbox {
         let mut streams: Vec<_> =
             self.state.lock().streams.values().map(|(stream, _)| stream.progress.subscribe()).collect();
         streams.retain(|progress| progress.borrow().excused != 0);
-        if streams.is_empty() {
+        if streams.is_empty() || !self.server.upgrade().is_some_and(|server| server.leader_epoch().leads()) {
             return;
         }
         let caught_up = async {
@@ -307,11 +309,7 @@ impl Outbox {
             }
         }
         for (mut progress, wanted) in waits {
-            drop(
-                progress
-                    .wait_for(|progress| wanted <= progress.done || progress.is_failing || progress.is_stalled())
-                    .await,
-            );
+            drop(progress.wait_for(|progress| wanted <= progress.done || progress.is_skipped()).await);
         }
     }
 }

@@ -5,6 +5,7 @@
 use super::notes;
 use super::packet::{Group, Head, PacketAnswer};
 use crate::shards::ShardManager;
+use crate::shards::subscriptions::REPLY_DELAY_MAX;
 use journal::Position;
 use net::rpc::Kind;
 use node::cluster::LeaderEpoch;
@@ -65,13 +66,23 @@ pub(super) struct Progress {
     pub(super) done: u64,
     /// The last attempt has failed.
     pub(super) is_failing: bool,
-    /// Replies no longer wait for the groups up to this one. While it is ahead of `done`, they wait for none.
+    /// Replies have left before the groups up to this one had arrived.
     pub(super) excused: u64,
+    /// The last packet has arrived within [`REPLY_DELAY_MAX`] of its first group, and no reply has given up since.
+    pub(super) is_prompt: bool,
 }
 
 impl Progress {
     pub(super) fn is_stalled(&self) -> bool {
         self.done < self.excused
+    }
+
+    /// Whether replies leave without waiting for the node.
+    ///
+    /// They wait for a stalled node that is prompt again. Otherwise each of them would excuse it anew, and it would stay stalled as
+    /// long as more than one message is published in a round trip.
+    pub(super) fn is_skipped(&self) -> bool {
+        self.is_failing || (self.is_stalled() && !self.is_prompt)
     }
 }
 
@@ -135,7 +146,7 @@ impl Stream {
                 batch.has_gap = true;
                 batch.added += 1;
                 self.progress.send_modify(|progress| {
-                    *progress = Progress { added: batch.added, excused: batch.added, ..*progress }
+                    *progress = Progress { added: batch.added, excused: batch.added, is_prompt: false, ..*progress };
                 });
             }
         });
@@ -154,8 +165,10 @@ impl Stream {
                 self.send(server, (node, seq), &batch, siblings).await;
             }
             let was_stalled = self.progress.borrow().is_stalled();
-            self.progress
-                .send_modify(|progress| *progress = Progress { done: batch.added, is_failing: false, ..*progress });
+            let is_prompt = batch.begun.elapsed() < REPLY_DELAY_MAX;
+            self.progress.send_modify(|progress| {
+                *progress = Progress { done: batch.added, is_failing: false, is_prompt, ..*progress };
+            });
             if was_stalled {
                 siblings.announce();
             }
