@@ -8,7 +8,7 @@
 
 #![expect(unsafe_code, reason = "memory is taken from the kernel and given back")]
 
-use rustix::mm::{MapFlags, MremapFlags, ProtFlags};
+use rustix::mm::{MapFlags, MprotectFlags, MremapFlags, ProtFlags};
 use std::ffi::c_void;
 
 /// The alignment of blocks. No kernel has smaller pages.
@@ -47,6 +47,25 @@ pub unsafe fn give_back_block(block: *mut u8, bytes: usize) {
     // SAFETY: the caller vouches that nobody uses it.
     let given = unsafe { rustix::mm::munmap(block.cast::<c_void>(), bytes) };
     let _refused = given.is_err();
+}
+
+/// Reserves addresses for `bytes` zeros, which are closed until [`set_open`] opens them. `ulimit -d` counts only open ones. Null if the
+/// system refuses.
+pub fn take_addresses(bytes: usize) -> *mut u8 {
+    let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+    // SAFETY: the kernel chooses the place, so no memory in use is mapped over.
+    let mapped = unsafe { rustix::mm::mmap_anonymous(std::ptr::null_mut(), bytes, ProtFlags::empty(), flags) };
+    mapped.map_or(std::ptr::null_mut(), <*mut c_void>::cast)
+}
+
+/// Opens a range for reading and writing, or closes it. Returns false if the system refuses. A part of it may have changed then.
+///
+/// # Safety
+/// The range consists of whole pages from [`take_addresses`]. Nothing uses it while it is closed.
+pub unsafe fn set_open(start: *mut u8, bytes: usize, is_open: bool) -> bool {
+    let access = if is_open { MprotectFlags::READ | MprotectFlags::WRITE } else { MprotectFlags::empty() };
+    // SAFETY: the caller vouches for the range.
+    unsafe { rustix::mm::mprotect(start.cast::<c_void>(), bytes, access) }.is_ok()
 }
 
 #[cfg(test)]

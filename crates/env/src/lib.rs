@@ -26,7 +26,7 @@ mod slices;
 mod waits;
 mod write_fault;
 
-pub use blocks::{BLOCK_ALIGN, give_back_block, resize_block, take_block};
+pub use blocks::{BLOCK_ALIGN, give_back_block, resize_block, set_open, take_addresses, take_block};
 pub use clock::{Clock, RealClock};
 pub use counter::monotonic_ns;
 pub use descriptors::{await_descriptor, is_out_of_descriptors, take_descriptors};

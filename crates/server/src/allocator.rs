@@ -1,14 +1,14 @@
 //! The global allocator of the binary: mimalloc for small blocks, the operating system for large ones (ADR 0004).
 //!
-//! Under `ulimit -d`, the memory that mimalloc has freed still counts towards the limit. So if the operating system refuses a large
-//! block, mimalloc is asked for it, too.
+//! `ulimit -d` counts writable addresses, and mimalloc leaves those of its free memory writable. So under that limit, it gets an arena
+//! whose free ranges are closed. Small ranges stay open. If the operating system refuses a large block, mimalloc is asked for it, too.
 //!
 //! # Invariants
 //! A block is freed by the allocator that made it. That follows from its layout, and for a large one from its address.
 
 #![expect(unsafe_code, reason = "an allocator is made of unsafe functions")]
 
-use env::{BLOCK_ALIGN, give_back_block, give_back_pages, resize_block, take_block};
+use env::{BLOCK_ALIGN, give_back_block, give_back_pages, resize_block, set_open, take_addresses, take_block};
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -30,13 +30,35 @@ static KEPT_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// Whether mimalloc has ever been asked for a large block.
 static HAS_LARGE_BLOCKS: AtomicBool = AtomicBool::new(false);
 
-// SAFETY: these are the signatures in `mimalloc.h`, and the functions have no precondition.
+/// The addresses of the arena under `ulimit -d`, as a multiple of that limit. Closed ones cost nothing.
+const ARENA_FACTOR: usize = 2;
+const ARENA_BYTES_MAX: usize = 64 << 30;
+/// A range below this part of the arena is not closed. Each closed one adds two mappings, of which Linux allows 65,530.
+const CLOSED_RANGES_MAX: usize = 16 << 10;
+
+/// `mi_commit_fun_t` in `mimalloc.h`.
+type Commit = unsafe extern "C" fn(bool, *mut u8, usize, *mut bool, *mut c_void) -> bool;
+
+// SAFETY: these are the signatures in `mimalloc.h`, and the safe functions have no precondition.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
     safe fn mi_is_in_heap_region(block: *const c_void) -> bool;
     safe fn mi_malloc(bytes: usize) -> *mut u8;
+    fn mi_manage_memory(
+        start: *mut u8,
+        bytes: usize,
+        is_committed: bool,
+        is_pinned: bool,
+        is_zero: bool,
+        numa_node: c_int,
+        is_exclusive: bool,
+        commit: Commit,
+        argument: *mut c_void,
+        arena_id: *mut *mut c_void,
+    ) -> bool;
     safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_option_set(option: c_int, value: c_long);
+    safe fn mi_process_init();
 }
 
 /// `mi_option_arena_eager_commit` in `mimalloc.h`.
@@ -61,9 +83,46 @@ static CONFIGURE: extern "C" fn() = configure;
 /// at once. The same holds for its pages, of which each thread has one of up to 4 MiB for each size class. This runs before
 /// `main`, because the first allocation creates an arena.
 extern "C" fn configure() {
-    if env::cgroup::mapped_bytes_max().is_some() {
-        mi_option_set(ARENA_EAGER_COMMIT, 0);
-        mi_option_set(PAGE_COMMIT_ON_DEMAND, 1);
+    let Some(limit_bytes) = env::cgroup::mapped_bytes_max() else { return };
+    mi_option_set(ARENA_EAGER_COMMIT, 0);
+    mi_option_set(PAGE_COMMIT_ON_DEMAND, 1);
+    mi_process_init();
+    let bytes = (limit_bytes as usize).saturating_mul(ARENA_FACTOR).min(ARENA_BYTES_MAX);
+    let closed_bytes_min = std::ptr::without_provenance_mut(bytes / CLOSED_RANGES_MAX);
+    // If this fails, or the arena is full, mimalloc makes arenas of its own.
+    // SAFETY: the addresses are closed zeros that nothing else uses, and mimalloc refuses null.
+    unsafe {
+        let start = take_addresses(bytes);
+        mi_manage_memory(start, bytes, false, false, true, -1, false, commit, closed_bytes_min, std::ptr::null_mut());
+    }
+}
+
+/// Opens a range of the arena and returns whether that has succeeded, or frees it and returns whether it must be opened again.
+///
+/// # Safety
+/// The range consists of whole pages of the arena, which the calling thread has claimed. `is_zero` is null or writable.
+unsafe extern "C" fn commit(
+    opens: bool,
+    start: *mut u8,
+    bytes: usize,
+    is_zero: *mut bool,
+    closed_bytes_min: *mut c_void,
+) -> bool {
+    // SAFETY: the caller vouches for both pointers, and mimalloc does not use a freed range before it has opened it.
+    unsafe {
+        if let Some(is_zero) = is_zero.as_mut() {
+            *is_zero = false;
+        }
+        if opens {
+            return set_open(start, bytes, true);
+        }
+        give_back_pages(NonNull::new_unchecked(start), bytes);
+        let closes = closed_bytes_min.addr() <= bytes;
+        if closes {
+            // Opening a range that is still open does no harm.
+            set_open(start, bytes, false);
+        }
+        closes
     }
 }
 
