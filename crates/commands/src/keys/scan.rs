@@ -275,16 +275,6 @@ fn scan(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// Calls `each` for about `count` keys from `cursor` on. Returns the next cursor.
 pub(crate) fn walk_keys(
-    call: &mut Call<'_>,
-    cursor: u64,
-    among: Among,
-    count: usize,
-    each: impl FnMut(&EntryRef<'_>),
-) -> Result<u64, Error> {
-    walk_keys_in(&mut call.tx, cursor, among, count, each)
-}
-
-fn walk_keys_in(
     tx: &mut Tx<'_>,
     cursor: u64,
     among: Among,
@@ -308,7 +298,7 @@ pub(crate) fn scan_keys(
     is_wanted: impl Fn(&EntryRef<'_>) -> bool,
 ) -> Result<(), Error> {
     let (start, mut found_count) = (call.reply.mark(), 0);
-    let next = walk_keys_in(&mut call.tx, cursor, among, count, |entry| {
+    let next = walk_keys(&mut call.tx, cursor, among, count, |entry| {
         if is_wanted(entry) {
             call.reply.bulk(entry.key());
             found_count += 1;
@@ -393,7 +383,7 @@ fn draw(call: &mut Call<'_>, counts: &[usize], total: usize, random: &mut Random
 fn first_key(call: &mut Call<'_>) -> Option<Result<Vec<u8>, Error>> {
     let (mut cursor, mut first) = (0, None);
     loop {
-        let walked = walk_keys(call, cursor, Among::Keys, SEARCHED_COUNT, |entry| {
+        let walked = walk_keys(&mut call.tx, cursor, Among::Keys, SEARCHED_COUNT, |entry| {
             first.get_or_insert_with(|| entry.key().to_vec());
         });
         match walked {

@@ -157,7 +157,7 @@ fn largest(call: &mut Call<'_>) -> Result<Flow, Error> {
     let options = ScanOptions::parse(call.args.skip(3), Walked::Keys)?;
     let mut largest: BTreeSet<(Reverse<usize>, Vec<u8>)> = BTreeSet::new();
     let readable = ReadableKeys::of_call(call);
-    let next = walk_keys(call, cursor, Among::Keys, options.count, |entry| {
+    let next = walk_keys(&mut call.tx, cursor, Among::Keys, options.count, |entry| {
         let bytes = Reverse(bytes_of(entry));
         let is_full = LARGEST_SHOWN <= largest.len();
         let is_too_small = is_full && largest.last().is_some_and(|(least, _)| *least <= bytes);
