@@ -24,7 +24,7 @@ pub const NO_MEMORY: Error = Error::at(Limit::Memory, budget::NO_MEMORY);
 /// The error of a command that would exhaust the memory of the process.
 pub const EXHAUSTED: Error = Error::at(
     Limit::Memory,
-    "OOM the result of the command is larger than the process has memory for; use a scan or smaller ranges",
+    "OOM the result of the command is larger than the process has memory for; read or remove the data in parts",
 );
 
 /// An element of a new set or sorted set takes at least this much memory beside its text.

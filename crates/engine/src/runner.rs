@@ -95,6 +95,18 @@ pub struct Runner<'e> {
     grown_bytes: &'e mut isize,
     ready: &'e mut Vec<Ready>,
     lookups: &'e mut Lookups,
+    _promise: budget::PromiseScope,
+}
+
+/// What [`Runner::try_out`] has learned.
+#[derive(Default)]
+pub struct Trial {
+    /// For [`Call::repeat_choices`].
+    pub choices: Vec<u8>,
+    /// The size of the changes.
+    pub changed_bytes: usize,
+    /// The size of the replies.
+    pub reply_bytes: usize,
 }
 
 impl<'e> Runner<'e> {
@@ -172,7 +184,8 @@ impl<'e> Runner<'e> {
             footprint: Footprint::default(),
             state,
         };
-        Ok(Runner { call, accounts_memory: moment.accounts_memory, garbage, grown_bytes, ready, lookups })
+        let accounts_memory = moment.accounts_memory;
+        Ok(Runner { call, accounts_memory, garbage, grown_bytes, ready, lookups, _promise: budget::PromiseScope })
     }
 
     /// Runs the commands of a transaction, and appends to `ends` where each reply ends. A limit aborts it if `is_undoable`.
@@ -213,18 +226,21 @@ impl<'e> Runner<'e> {
         Ok(last)
     }
 
-    /// Runs the commands of a transaction and undoes them, unobserved, to learn whether a limit would abort it. Returns their
-    /// choices, for [`Call::repeat_choices`], and the size of their changes.
+    /// Runs the commands of a transaction and undoes them, unobserved, to learn whether a limit would abort it.
     ///
     /// # Errors
     /// It would.
-    pub fn try_out(&mut self, transaction: &'e Transaction) -> Result<(Vec<u8>, usize), Error> {
+    pub fn try_out(&mut self, transaction: &'e Transaction) -> Result<Trial, Error> {
         let (start, lookups) = (self.call.reply.mark(), self.call.tx.lookups());
         let observer = std::mem::replace(&mut self.call.observer, &());
         self.call.begin_trial(transaction.is_atomic());
         self.call.record_choices();
         let ran = self.run_all(transaction, true, None);
-        let tried = (self.call.take_recorded_choices(), self.call.tx.changed_bytes());
+        let tried = Trial {
+            choices: self.call.take_recorded_choices(),
+            changed_bytes: self.call.tx.changed_bytes(),
+            reply_bytes: self.call.reply.since(start).len(),
+        };
         self.call.abort();
         self.call.observer = observer;
         self.call.reply.rewind(start);
@@ -247,7 +263,7 @@ impl<'e> Runner<'e> {
     /// Lets no limit refuse the following steps, because the other shards apply theirs in any case.
     pub fn decide(&mut self) {
         (self.call.mode, self.call.refuse_growth) = (Mode::Prepared, None);
-        self.call.tx.limit_reads(None);
+        self.call.tx.limit_reads(false);
     }
 
     /// Journals the changes. With `counts_lookups`, its hits and misses go to the statistics.
@@ -283,7 +299,7 @@ impl Call<'_> {
     #[inline(always)]
     pub fn follow_session(&mut self) {
         self.tx.set_origin(self.session.id);
-        self.tx.limit_reads(self.mode.checks().process.then_some(budget::has_room));
+        self.tx.limit_reads(self.mode.checks().process);
         if (self.session.imports || self.session.is_primary) && self.tx.keeps_expired() {
             self.tx.see_expired();
         }

@@ -242,6 +242,7 @@ impl Begun {
         out: &mut Vec<u8>,
         scratch: &mut Scratch,
     ) -> Slice {
+        let _promise = budget::PromiseScope;
         let Scratch { effects, garbage, apart, memory, .. } = scratch;
         let mut reply = Reply::with_apart(out, self.protocol, apart).limited(memory, !self.is_sent);
         let written = if let Some((_, revealed)) = self.excerpt {

@@ -98,6 +98,16 @@ pub enum Garbage {
     Flushed(Box<Flushed>),
 }
 
+impl Garbage {
+    /// About its memory. Resident pages are left out, because they count as data until they are freed.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Garbage::Value(value) => value.bytes(),
+            Garbage::Flushed(flushed) => flushed.0.index().value_bytes() + flushed.0.index().table_bytes(),
+        }
+    }
+}
+
 /// A flushed database: its keys, values and deadlines.
 pub struct Flushed(Database);
 

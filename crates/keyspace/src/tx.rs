@@ -192,7 +192,7 @@ pub struct Tx<'a> {
     /// See [`Tx::limit_undo`].
     undo_memory: Option<&'a dyn UndoMemory>,
     /// See [`Tx::limit_reads`].
-    has_room: Option<fn(usize) -> bool>,
+    limits_reads: bool,
     /// See [`Tx::measure_growth`].
     pub(crate) counted_dbs: u16,
     /// See [`Tx::taken_count`].
@@ -355,7 +355,7 @@ impl<'a> Tx<'a> {
             flushes: false,
             is_undoable: false,
             undo_memory: None,
-            has_room: None,
+            limits_reads: false,
             counted_dbs: 0,
             taken_count: 0,
             origin: 0,

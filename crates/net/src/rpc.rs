@@ -7,13 +7,14 @@
 //!
 //! Each pair of nodes has two connections in each direction, so that a large value does not delay reports.
 //!
-//! Invariant: a connection never repeats a request. If it breaks, the outcome of its open requests is unknown.
+//! Invariant: a connection never repeats a request. If it breaks, the outcome of its open requests is unknown. So is that of a request
+//! whose answer does not fit in memory.
 
 mod frames;
 
 pub use self::frames::Body;
 
-use self::frames::{FrameReader, Outgoing};
+use self::frames::{FrameReader, Outgoing, SKIPPED};
 use crate::stream::Stream;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
@@ -95,7 +96,7 @@ impl Kind {
 /// A request that awaits its answer.
 #[derive(Default)]
 struct Open {
-    answer: Option<Vec<u8>>,
+    answer: Option<io::Result<Vec<u8>>>,
     waker: Option<Waker>,
     age_ticks: u8,
 }
@@ -159,7 +160,7 @@ impl Request {
         if let Some(answer) = open.answer.take() {
             requests.open.remove(&self.id);
             self.is_answered = true;
-            Poll::Ready(Some(Ok(answer)))
+            Poll::Ready(Some(answer))
         } else if requests.is_broken {
             Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::ConnectionReset, "the connection to the node broke"))))
         } else if age_ticks_max <= open.age_ticks {
@@ -209,9 +210,9 @@ impl Connection {
     async fn run(self: Arc<Self>, stream: Stream) {
         let (reader, writer) = tokio::io::split(stream);
         let mut reader = FrameReader::new(reader);
-        let mut deliver = |id, _, body| {
+        let mut deliver = |id, kind, body| {
             if let Some(open) = self.requests.lock().open.get_mut(&id) {
-                open.answer = Some(body);
+                open.answer = Some(if kind == SKIPPED { Err(io::ErrorKind::OutOfMemory.into()) } else { Ok(body) });
                 open.wake();
             }
         };

@@ -48,6 +48,12 @@ use std::time::Duration;
 
 /// While at most this many transactions' garbage is queued, the reaper pauses regularly so that other threads run.
 const PAUSING_BACKLOG_MAX: usize = 8;
+/// The reaper takes no further garbage while it has this part of the memory for values, and at least this much.
+const GARBAGE_DIVISOR: u64 = 8;
+const GARBAGE_BYTES_MIN: u64 = 4 << 20;
+
+/// The values of one [`Node::discard`], and their size.
+type Discarded = (Vec<Garbage>, usize);
 
 /// Options of a node.
 pub struct Options {
@@ -160,10 +166,11 @@ pub struct Node {
     /// Segments that could not be merged, because the disk has returned an error.
     pub(crate) unmergeable: Mutex<BTreeSet<SegmentId>>,
     random_state: AtomicU64,
-    reaper: Mutex<mpsc::Sender<Vec<Garbage>>>,
-    garbage_queue: Mutex<Option<mpsc::Receiver<Vec<Garbage>>>>,
+    reaper: Mutex<mpsc::Sender<Discarded>>,
+    garbage_queue: Mutex<Option<mpsc::Receiver<Discarded>>>,
     /// The number of [`Node::discard`] calls whose values are queued or being freed.
     pending_garbage_count: AtomicUsize,
+    pending_garbage_bytes: AtomicUsize,
     serve: OnceLock<Serve>,
     pause_check: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     lock: Mutex<Option<DirLock>>,
@@ -309,6 +316,7 @@ impl Node {
             reaper: Mutex::new(sender),
             garbage_queue: Mutex::new(Some(receiver)),
             pending_garbage_count: AtomicUsize::new(0),
+            pending_garbage_bytes: AtomicUsize::new(0),
             serve: OnceLock::new(),
             pause_check: OnceLock::new(),
             cluster,
@@ -407,14 +415,23 @@ impl Node {
         x.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
 
-    /// Frees values on the reaper thread, so that no client waits for it.
+    /// Frees values on the reaper thread, so that no client waits for it. If the reaper is far behind, the caller frees them.
     pub fn discard(&self, garbage: Vec<Garbage>) {
-        if !garbage.is_empty() {
-            self.pending_garbage_count.fetch_add(1, Ordering::Relaxed);
-            // Once the reaper has ended, this frees the values.
-            drop(self.reaper.lock().send(garbage));
-            self.tasks.reaper.wake();
+        if garbage.is_empty() {
+            return;
         }
+        let bytes: usize = garbage.iter().map(Garbage::bytes).sum();
+        let bytes_max = (self.memory_limit().resident_bytes_max / GARBAGE_DIVISOR).max(GARBAGE_BYTES_MIN);
+        // The new values do not count, so that even the largest one is freed in the background.
+        let add = |pending: usize| ((pending as u64) < bytes_max).then_some(pending + bytes);
+        if self.pending_garbage_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+            budget::expect_work(bytes, 1);
+            return drop(garbage);
+        }
+        self.pending_garbage_count.fetch_add(1, Ordering::Relaxed);
+        // Once the reaper has ended, this frees the values.
+        drop(self.reaper.lock().send((garbage, bytes)));
+        self.tasks.reaper.wake();
     }
 
     /// The number of [`Node::discard`] calls whose values are not freed yet.
@@ -423,7 +440,7 @@ impl Node {
     }
 
     /// Frees the next values. It pauses regularly, unless it falls behind or the node is stopping.
-    fn reaper_turn(self: &Arc<Self>, garbage_queue: &mpsc::Receiver<Vec<Garbage>>) -> Next {
+    fn reaper_turn(self: &Arc<Self>, garbage_queue: &mpsc::Receiver<Discarded>) -> Next {
         let node = Arc::downgrade(self);
         values::yielding::yield_while_freeing(move || {
             if node
@@ -433,8 +450,9 @@ impl Node {
                 std::thread::yield_now();
             }
         });
-        for garbage in garbage_queue.try_iter() {
+        for (garbage, bytes) in garbage_queue.try_iter() {
             drop(garbage);
+            self.pending_garbage_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.pending_garbage_count.fetch_sub(1, Ordering::Relaxed);
         }
         Next::WhenWoken

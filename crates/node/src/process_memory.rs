@@ -23,6 +23,14 @@ pub fn can_map(bytes: u64) -> bool {
     env::cgroup::mapped_bytes_max().is_none_or(fits)
 }
 
+/// The memory that the process can still use, without its margin. `None` if it has no known limit.
+pub fn free_bytes() -> Option<u64> {
+    let limit_bytes @ 1.. = env::cgroup::memory_bytes_max() else { return None };
+    let unused_bytes = less_margin(limit_bytes).saturating_sub(env::process::anonymous_bytes());
+    let unmapped = |limit_bytes| less_margin(limit_bytes).saturating_sub(env::process::mapped_bytes());
+    Some(unused_bytes.min(env::cgroup::mapped_bytes_max().map_or(u64::MAX, unmapped)))
+}
+
 /// Whether only the margin is left. Under `ulimit -d`, where a failed allocation ends the process at once, the writes until the next
 /// check and a checkpoint need room beside it.
 pub(crate) fn is_exhausted() -> bool {

@@ -56,6 +56,10 @@ const IS_EXACT: u64 = 1 << 31;
 /// The flag of [`Call::is_secure`]. Releases without the feature `user-policies` ignore it.
 const IS_SECURE: u64 = 1 << 32;
 
+/// Sixteen flags from this bit on are a number: [`Call::reply_bytes_max`] in MiB, plus 1. Earlier releases ignore it, and send 0.
+const REPLY_MIB_SHIFT: u32 = 33;
+const REPLY_MIB_MASK: u64 = (1 << 16) - 1;
+
 /// The flag of [`Call::ignores_quota`].
 const IGNORES_QUOTA: u64 = 1 << 8;
 
@@ -168,6 +172,8 @@ pub struct Call {
     pub is_exact: bool,
     /// The client has connected to a TLS port.
     pub is_secure: bool,
+    /// The caller has memory for replies of this size, unless they come in parts. It is sent in whole MiB, up to 64 GiB.
+    pub reply_bytes_max: Option<usize>,
     /// It may wait for a key. This is not sent.
     pub may_block: bool,
     /// It may write, and its receipts would show whether it has. This is not sent: the caller adds a [ticket](crate::ticket).
@@ -320,7 +326,8 @@ impl Call {
             (HAS_WAITED, self.waited_ms != 0),
             (HAS_MESSAGES, self.first_message != 0),
         ];
-        flags.iter().fold(0, |bits, (flag, is_set)| bits | if *is_set { *flag } else { 0 })
+        let reply_mib = self.reply_bytes_max.map_or(0, |bytes| ((bytes as u64 >> 20) + 1).min(REPLY_MIB_MASK));
+        flags.iter().fold(reply_mib << REPLY_MIB_SHIFT, |bits, (flag, is_set)| bits | if *is_set { *flag } else { 0 })
     }
 
     /// Appends what [`Call::encode`] returns.
@@ -410,6 +417,7 @@ impl Call {
             is_primary: flags & IS_PRIMARY != 0,
             is_exact: flags & IS_EXACT != 0,
             is_secure: flags & IS_SECURE != 0,
+            reply_bytes_max: (flags >> REPLY_MIB_SHIFT & REPLY_MIB_MASK).checked_sub(1).map(|mib| (mib as usize) << 20),
             may_block: false,
             leaves_receipts: false,
             is_repeatable: false,
@@ -478,6 +486,7 @@ mod tests {
         (call.expected_share, call.watch) = (Some(Share::WHOLE), Watch::Continue(u64::MAX));
         (call.wants_term, call.ignores_quota, call.waited_ms) = (true, true, 300);
         call = Call { first_message: 9, debugs: true, is_quick: true, takes_parts: true, may_stray: true, ..call };
+        call.reply_bytes_max = Some(70 << 20);
         call.s3_request = Some(S3Context { operation: "PutObject".into(), id: "7".into(), user: Some(Vec::new()) });
         Call::put_command(&mut call.commands, "set", [&b"key"[..], b""].into_iter());
         let (_, read) = Call::decode(call.encode(None), false).unwrap();

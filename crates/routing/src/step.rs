@@ -17,6 +17,8 @@
 //! | `Compute` | a [`Rerun`](crate::remote::Rerun) | changes, or a `Fetch` if the status is `Pending` | the receipt has the commands that were shown |
 //! | `Prepare`, `Run`, `Apply` | changes, if any | the error of the consistency level, if any | may be [`AS_WORKER`] or [`IF_WORKER`]; the receipt then has 1 if elements were taken |
 //! | `Read`, `Validate` | | | changes with the keys |
+//!
+//! If the call has [`Call::reply_bytes_max`], the payload of the receipt of `Prepare` is the size of the replies that `Apply` will have.
 
 use crate::call::Call;
 use base::codec::{put_bytes, put_varint, put_varint_signed};

@@ -14,6 +14,7 @@ use clients::workers::wait_aside;
 use config::{ClientClass, SettingId};
 use node::{MemoryLimit, Node};
 use parking_lot::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -46,6 +47,10 @@ const UNDO_MARGIN_DIVISOR: u64 = 16;
 
 /// A large allocation leaves room for this part of the data in memory.
 const SPILLING_DIVISOR: u64 = 8;
+
+/// The room for answers is measured again after a millisecond for each 4 MiB of it, within these times.
+const ANSWER_ROOM_BYTES_PER_NS: u64 = 4;
+const ANSWER_ROOM_TIMES_NS: [u64; 2] = [10_000_000, 1_000_000_000];
 
 /// With this little data, a worker returns its free memory without a noticeable delay.
 const SMALL_DATA_BYTES_MAX: u64 = 128 << 20;
@@ -107,10 +112,15 @@ pub(crate) fn has_room_for_undo(server: &Server, bytes: u64, capacity_bytes: u64
 }
 
 /// See [`budget::has_room_to_grow`].
-fn has_room_to_grow(server: &Server, bytes: u64, capacity_bytes: u64) -> bool {
+fn has_room_to_grow(server: &Server, bytes: u64, capacity_bytes: u64, release_free_memory: fn(bool)) -> bool {
+    let can_map = || node::process_memory::can_map(bytes.saturating_add(capacity_bytes));
+    let can_map_after_release = || {
+        release_free_memory(true);
+        can_map()
+    };
     // The data may grow by this much while it spills, because pages are made before their value is freed.
     let shortage = || node::process_memory::missing_bytes(bytes.saturating_add(data_bytes(server) / SPILLING_DIVISOR));
-    let has_room = node::process_memory::can_map(bytes.saturating_add(capacity_bytes))
+    let has_room = (can_map() || can_map_after_release())
         && match shortage() {
             0 => true,
             missing_bytes if data_bytes(server) < missing_bytes => false,
@@ -124,6 +134,32 @@ fn has_room_to_grow(server: &Server, bytes: u64, capacity_bytes: u64) -> bool {
         server.shards().local_nodes(&server.node).iter().for_each(|node| node.keyspace.headroom.use_up());
     }
     has_room
+}
+
+/// The memory that the answer of another node and its copies can take, if need be after spilling values. `None` if there is no limit.
+///
+/// Every call needs this, so it is a recent measurement. It reserves nothing: an answer is checked again when it arrives.
+pub(crate) fn answer_room_bytes(server: &Server) -> Option<usize> {
+    static BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
+    static VALID_UNTIL_NS: AtomicU64 = AtomicU64::new(0);
+    let now_ns = env::monotonic_ns();
+    if VALID_UNTIL_NS.load(Relaxed) <= now_ns {
+        let bytes = measure_answer_room(server).unwrap_or(u64::MAX);
+        let [shortest_ns, longest_ns] = ANSWER_ROOM_TIMES_NS;
+        BYTES.store(bytes, Relaxed);
+        VALID_UNTIL_NS.store(now_ns + (bytes / ANSWER_ROOM_BYTES_PER_NS).clamp(shortest_ns, longest_ns), Relaxed);
+    }
+    Some(BYTES.load(Relaxed)).filter(|bytes| *bytes != u64::MAX).map(|bytes| bytes as usize)
+}
+
+/// The result is a little less than [`has_room_to_grow`] would grant, so that an answer of that size is not refused on arrival.
+#[cold]
+fn measure_answer_room(server: &Server) -> Option<u64> {
+    let data = data_bytes(server);
+    let unspillable: u64 = server.shards().local_nodes(&server.node).iter().map(|node| node.unspillable_bytes()).sum();
+    let spilled = data.saturating_sub(unspillable.max(kept_data_bytes(&memory_limit(&server.settings)))) / 4 * 3;
+    let bytes = (node::process_memory::free_bytes()? + spilled).saturating_sub((data - spilled) / SPILLING_DIVISOR);
+    Some(bytes / 32 * 31)
 }
 
 /// The uses of the process's anonymous memory. The last one is the remainder.
@@ -182,7 +218,7 @@ fn borrowed_bytes(server: &Server) -> u64 {
     (server.clients.memory().bytes() + Part::Lua.bytes() + Part::Pages.bytes()) as u64
 }
 
-/// Whether spilling makes room. Under `ulimit -d`, freed memory still counts.
+/// Whether spilling makes room. Under `ulimit -d`, freed memory counts as long as its neighbours are in use.
 fn can_make_room() -> bool {
     static CAN: LazyLock<bool> = LazyLock::new(|| env::cgroup::mapped_bytes_max().is_none());
     *CAN
@@ -313,7 +349,8 @@ pub async fn follow_data(server: Arc<Server>, release_free_memory: fn(bool)) {
     });
     let weak = Arc::downgrade(&server);
     budget::on_large_allocation(move |bytes, capacity_bytes| {
-        weak.upgrade().is_none_or(|server| has_room_to_grow(&server, bytes as u64, capacity_bytes as u64))
+        weak.upgrade()
+            .is_none_or(|server| has_room_to_grow(&server, bytes as u64, capacity_bytes as u64, release_free_memory))
     });
     let (pool, mut within_limit_at, mut reported) = (server.clients.memory(), Instant::now(), [0; 3]);
     let (mut uncounted_min, mut releases_count) = (u64::MAX, 0u8);

@@ -17,7 +17,9 @@
 //! | attribute   | `\|n\r\n` …              | nothing                      |
 //! | bulk error  | `!n\r\n…`                | `-…\r\n`                     |
 //!
-//! Invariant: no text can end a line early. In simple strings and errors, line ends are replaced by spaces.
+//! # Invariants
+//! - No text can end a line early. In simple strings and errors, line ends are replaced by spaces.
+//! - Once a reply is refused, only an error can make its buffer grow.
 //!
 //! Source: <https://redis.io/docs/latest/develop/reference/protocol-spec/>, behaviour of Redis 7.2 `addReply*`.
 
@@ -128,7 +130,7 @@ impl<'a> Reply<'a> {
         Reply { apart: Some(apart), ..Reply::new(out, protocol) }
     }
 
-    /// This writer with a limit on its memory. With `may_refuse`, strings beyond the limit are left out, and the caller must
+    /// This writer with a limit on its memory. With `may_refuse`, elements beyond the limit are left out, and the caller must
     /// check [`Reply::is_refused`].
     #[inline]
     #[must_use]
@@ -150,7 +152,7 @@ impl<'a> Reply<'a> {
         };
     }
 
-    /// Lets strings be left out from now on if they would exhaust the process. The caller must check [`Reply::is_refused`] before it
+    /// Lets elements be left out from now on if they would exhaust the process. The caller must check [`Reply::is_refused`] before it
     /// makes a change that cannot be undone.
     #[inline]
     pub fn begin_draft(&mut self) {
@@ -165,6 +167,26 @@ impl<'a> Reply<'a> {
         if self.refusable == Refusable::WhenExhausted {
             self.refusable = Refusable::Never;
         }
+    }
+
+    /// Lets a reply that may not be refused be incomplete if it would exhaust the process. The caller must check [`Reply::take_loss`].
+    pub fn allow_loss(&mut self) {
+        self.memory.iter_mut().for_each(|memory| memory.may_lose = true);
+    }
+
+    /// Whether the replies since the last call are incomplete, although they were not refused. They must be replaced by an error.
+    pub fn take_loss(&mut self) -> bool {
+        self.memory.as_mut().is_some_and(|memory| std::mem::take(&mut memory.is_lost))
+    }
+
+    /// Whether the node that receives the replies has memory for `bytes` more.
+    pub fn fits_receiver(&self, bytes: usize) -> bool {
+        self.is_for_script
+            || self.memory.as_ref().is_none_or(|memory| memory.fits_receiver(self.output_bytes().saturating_add(bytes)))
+    }
+
+    fn output_bytes(&self) -> usize {
+        self.out.len() + self.apart.as_ref().map_or(0, |apart| apart.bytes)
     }
 
     /// How often a reply is in memory before it is sent. A protocol other than RESP copies it.
@@ -216,7 +238,7 @@ impl<'a> Reply<'a> {
 
     /// Announces strings of `bytes`, of which `copied_bytes` go into the buffer. Returns false if the reply is refused.
     pub fn announce(&mut self, bytes: usize, copied_bytes: usize) -> bool {
-        self.reserve(bytes, copied_bytes, 0)
+        self.reserve(bytes, copied_bytes, 0) || !self.is_refused
     }
 
     #[cold]
@@ -244,17 +266,57 @@ impl<'a> Reply<'a> {
 
     #[cold]
     fn reserve(&mut self, bytes: usize, copied_bytes: usize, outside_bytes: usize) -> bool {
+        let output_bytes = self.output_bytes() + bytes;
         let Some(memory) = &mut self.memory else { return true };
-        let output_bytes = self.out.len() + self.apart.as_ref().map_or(0, |apart| apart.bytes) + bytes;
-        self.is_refused = self.is_refused
-            || (self.refusable.is_limited() && !self.is_for_script && !memory.allows_output(output_bytes))
-            || !memory.enlarge(self.out, copied_bytes, self.refusable)
-            || !memory.cover(self.out.len() + copied_bytes, outside_bytes, self.refusable);
-        if self.is_refused {
-            // Headers are still written, and must not double the buffer.
-            memory.enlarge(self.out, 0, Refusable::Never);
+        if !self.is_refused && self.refusable.is_limited() && !self.is_for_script && !memory.allows_output(output_bytes)
+        {
+            return self.refuse();
         }
-        !self.is_refused
+        if !self.enlarge(bytes, copied_bytes) {
+            return false;
+        }
+        let (end, refusable) = (self.out.len() + copied_bytes, self.refusable);
+        self.memory.as_mut().is_some_and(|memory| memory.cover(end, outside_bytes, refusable)) || self.refuse()
+    }
+
+    /// Makes room for `bytes` of output, of which `copied_bytes` go into the buffer. Returns false if they must be left out.
+    #[cold]
+    fn enlarge(&mut self, bytes: usize, copied_bytes: usize) -> bool {
+        let may_refuse = self.refusable != Refusable::Never;
+        let is_deliverable = !may_refuse || self.fits_receiver(bytes);
+        let Some(memory) = &mut self.memory else { return true };
+        if self.is_refused || memory.is_lost {
+            return false;
+        }
+        let is_measured = may_refuse || memory.may_lose;
+        is_deliverable && memory.enlarge(self.out, copied_bytes, is_measured) || self.refuse()
+    }
+
+    /// Notes that the reply is incomplete. Returns false.
+    #[cold]
+    fn refuse(&mut self) -> bool {
+        let Some(memory) = &mut self.memory else { return false };
+        if self.refusable == Refusable::Never {
+            memory.is_lost = true;
+        } else {
+            self.is_refused = true;
+        }
+        // The error that replaces it must not double the buffer.
+        memory.enlarge(self.out, 0, false);
+        false
+    }
+
+    /// The capacity that the buffer has left. `Vec` computes the same before it appends, so a test of it is free.
+    #[inline]
+    fn spare_bytes(&self) -> usize {
+        self.out.capacity().wrapping_sub(self.out.len())
+    }
+
+    /// Makes room for an element other than a bulk string. Returns false if it must be left out. The limits of connections count
+    /// such elements only afterwards.
+    #[inline]
+    fn make_room(&mut self, bytes: usize) -> bool {
+        bytes <= self.spare_bytes() || self.enlarge(bytes, bytes)
     }
 
     /// The version replies are written in.
@@ -289,7 +351,10 @@ impl<'a> Reply<'a> {
     /// An error. `message` begins with its code (`ERR …`, `WRONGTYPE …`). Line ends at its start and end are removed,
     /// those inside become spaces. All other bytes are sent as they are.
     pub fn error(&mut self, message: impl AsRef<[u8]>) {
-        self.line(b'-', trim_line_ends(message.as_ref()));
+        let text = trim_line_ends(message.as_ref());
+        // It may replace a refused reply, so it is never left out.
+        self.out.reserve(text.len() + 3);
+        self.line(b'-', text);
     }
 
     /// An integer.
@@ -335,6 +400,7 @@ impl<'a> Reply<'a> {
         if !self.reserve(bytes.len(), 0, share) {
             return;
         }
+        self.out.reserve(HEADER_BYTES_MAX + 2);
         self.header(b'$', bytes.len() as u64);
         if let Some(apart) = &mut self.apart {
             apart.push(self.out.len(), bytes);
@@ -452,6 +518,9 @@ impl<'a> Reply<'a> {
         if self.protocol == Protocol::Resp2 {
             return self.bulk(text);
         }
+        if !self.make_room(HEADER_BYTES_MAX + text.len() + 6) {
+            return;
+        }
         self.header(b'=', text.len() as u64 + 4);
         self.out.extend_from_slice(&format);
         self.out.push(b':');
@@ -464,6 +533,7 @@ impl<'a> Reply<'a> {
         if self.protocol == Protocol::Resp2 {
             return self.error(message);
         }
+        self.out.reserve(HEADER_BYTES_MAX + message.len() + 2);
         self.header(b'!', message.len() as u64);
         self.out.extend_from_slice(message);
         self.out.extend_from_slice(b"\r\n");
@@ -472,7 +542,18 @@ impl<'a> Reply<'a> {
     /// Complete replies that are encoded already.
     #[inline]
     pub fn raw(&mut self, replies: &[u8]) {
-        self.out.extend_from_slice(replies);
+        if replies.len() <= self.spare_bytes() {
+            self.out.extend_from_slice(replies);
+        } else {
+            self.raw_beyond_capacity(replies);
+        }
+    }
+
+    #[cold]
+    fn raw_beyond_capacity(&mut self, replies: &[u8]) {
+        if self.make_room(replies.len()) {
+            self.out.extend_from_slice(replies);
+        }
     }
 
     /// Whether the buffer is empty.
@@ -547,9 +628,9 @@ impl<'a> Reply<'a> {
     /// Writes `marker`, `value` and a line end. Nearly all values have one or two digits.
     #[inline]
     fn header(&mut self, marker: u8, value: u64) {
-        if value < 10 {
+        if value < 10 && 4 <= self.spare_bytes() {
             self.out.extend_from_slice(&[marker, b'0' + value as u8, b'\r', b'\n']);
-        } else if value < 100 {
+        } else if (10..100).contains(&value) && 5 <= self.spare_bytes() {
             let (tens, ones) = (value as u8 / 10, value as u8 % 10);
             self.out.extend_from_slice(&[marker, b'0' + tens, b'0' + ones, b'\r', b'\n']);
         } else {
@@ -558,14 +639,18 @@ impl<'a> Reply<'a> {
     }
 
     fn header_long(&mut self, marker: u8, value: u64) {
-        self.out.reserve(HEADER_BYTES_MAX);
+        if !self.make_room(HEADER_BYTES_MAX) {
+            return;
+        }
         self.out.push(marker);
         self.out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
         self.out.extend_from_slice(b"\r\n");
     }
 
     fn line_number(&mut self, marker: u8, text: &NumberText) {
-        self.out.reserve(HEADER_BYTES_MAX);
+        if !self.make_room(HEADER_BYTES_MAX) {
+            return;
+        }
         self.out.push(marker);
         self.out.extend_from_slice(text);
         self.out.extend_from_slice(b"\r\n");
@@ -574,7 +659,9 @@ impl<'a> Reply<'a> {
     /// Writes a line of text. Line ends in the text become spaces.
     #[inline]
     fn line(&mut self, marker: u8, text: &[u8]) {
-        self.out.reserve(text.len() + 3);
+        if !self.make_room(text.len() + 3) {
+            return;
+        }
         self.out.push(marker);
         let start = self.out.len();
         self.out.extend_from_slice(text);

@@ -3,7 +3,7 @@
 //! Deliberately not here: what a refused command replies (`engine::run`).
 //!
 //! Invariant: `maxmemory-clients` refuses only the reply to a read. That of a write is counted. It is refused only if it would exhaust the
-//! process, and only while the write has not happened or can be undone.
+//! process or the node that receives it, and only while the write has not happened or can be undone.
 
 use budget::{Pool, Reservation};
 
@@ -47,6 +47,11 @@ pub struct ReplyMemory {
     /// Whether `client-output-buffer-limit` applies.
     pub has_output_limit: bool,
     is_over_output_limit: bool,
+    /// The size of the replies for which the node that receives them has memory. `None` if they need no memory elsewhere.
+    pub receiver_bytes_max: Option<usize>,
+    /// Whether a reply that may not be refused is left incomplete if it would exhaust the process.
+    pub(crate) may_lose: bool,
+    pub(crate) is_lost: bool,
 }
 
 impl ReplyMemory {
@@ -97,15 +102,20 @@ impl ReplyMemory {
         !self.is_over_output_limit
     }
 
-    /// Gives a large `buffer` the capacity for `added_bytes` more. Returns false if the process lacks that, and the reply is refusable.
-    pub(crate) fn enlarge(&self, buffer: &mut Vec<u8>, added_bytes: usize, refusable: Refusable) -> bool {
+    /// Whether the node that receives the replies has memory for this many bytes of them.
+    pub(crate) fn fits_receiver(&self, bytes: usize) -> bool {
+        self.receiver_bytes_max.is_none_or(|bytes_max| bytes <= bytes_max.max(budget::UNMEASURED_BYTES_MAX))
+    }
+
+    /// Gives a large `buffer` the capacity for `added_bytes` more. With `is_measured`, returns false if the process lacks that.
+    pub(crate) fn enlarge(&self, buffer: &mut Vec<u8>, added_bytes: usize, is_measured: bool) -> bool {
         let end = buffer.len() + added_bytes + SPARE_BYTES_MIN;
         if end <= budget::UNMEASURED_BYTES_MAX.max(buffer.capacity()) {
             return true;
         }
         let grown_bytes = added_bytes + SPARE_BYTES_MIN + buffer.len() / GROWTH_DIVISOR;
         let copied_bytes = end.saturating_sub(self.largest_bytes) * self.copy_count;
-        let fits = refusable == Refusable::Never || budget::has_room_to_grow(grown_bytes + copied_bytes, 0);
+        let fits = !is_measured || budget::has_room_to_grow(grown_bytes + copied_bytes, 0);
         if fits {
             buffer.reserve_exact(grown_bytes);
         }
@@ -138,5 +148,58 @@ impl ReplyMemory {
     /// The part of a value that counts for one of its owners. Even the largest stored value can be read.
     pub fn share_of(&self, value_bytes: usize, owner_count: usize) -> usize {
         (value_bytes / owner_count).min(self.reservation.pool().map_or(usize::MAX, |pool| pool.bytes_max() / 3))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reply::{Protocol, Reply};
+
+    /// Each writes one element.
+    const ELEMENTS: [fn(&mut Reply<'_>); 9] = [
+        |reply| reply.integer(1),
+        |reply| reply.integer(-1_000_000),
+        |reply| reply.array(50),
+        |reply| reply.map(1_000_000),
+        |reply| reply.null(),
+        |reply| reply.double(1.5),
+        |reply| reply.simple("text"),
+        |reply| reply.verbatim(*b"txt", b"text"),
+        |reply| reply.bulk(b"text"),
+    ];
+    /// So many elements are twice as large as a buffer that is never refused.
+    const COUNT: usize = budget::UNMEASURED_BYTES_MAX * 2 / 3;
+
+    #[test]
+    fn no_kind_of_element_grows_a_refused_reply() {
+        for (index, element) in ELEMENTS.iter().enumerate() {
+            let (mut out, mut memory) = (Vec::new(), ReplyMemory { receiver_bytes_max: Some(0), ..Default::default() });
+            let mut reply = Reply::new(&mut out, Protocol::Resp3).limited(&mut memory, true);
+            let start = reply.mark();
+            (0..COUNT).for_each(|_| element(&mut reply));
+            assert!(reply.is_refused(), "{index}");
+            assert!(reply.since(start).len() < budget::UNMEASURED_BYTES_MAX * 7 / 4, "{index}");
+            reply.rewind(start);
+            reply.error("OOM");
+            assert_eq!(out, b"-OOM\r\n");
+        }
+    }
+
+    #[test]
+    fn the_reply_to_a_write_that_has_happened_is_complete_unless_it_may_be_lost() {
+        budget::on_large_allocation(|_, _| false);
+        let _scope = budget::PromiseScope;
+        let large = vec![0; 2 * budget::UNMEASURED_BYTES_MAX];
+        for may_lose in [false, true] {
+            let (mut out, mut memory) = (Vec::new(), ReplyMemory { receiver_bytes_max: Some(0), ..Default::default() });
+            let mut reply = Reply::new(&mut out, Protocol::Resp3).limited(&mut memory, false);
+            if may_lose {
+                reply.allow_loss();
+            }
+            reply.bulk(&large);
+            assert_eq!((reply.is_refused(), reply.take_loss(), reply.take_loss()), (false, may_lose, false));
+            assert_eq!(out.len() < large.len(), may_lose);
+        }
     }
 }

@@ -13,6 +13,7 @@
 //! Deliberately not here: exchanges, frames, and what a connection remembers (`api/amqp/src`).
 
 use super::finish::complete;
+use super::take::leasable_count;
 use super::topology;
 use super::{EXPIRED_MAX, NOTE_BYTES_MAX, OVERDUE_MAX, ROW, is_current};
 use base::codec::put_varint;
@@ -533,10 +534,11 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
     let since = credit.as_ref().and_then(|credit| credit.available_since());
     // Only messages that need an acknowledgement count towards a prefetch limit.
     let shared = credit.as_ref().map(|credit| &credit.messages).filter(|_| 0 < count);
+    let count_max = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX).min(TAKEN_MAX);
+    let count_max = if 0 < count { leasable_count(call, key, count_max)? } else { count_max };
     let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().is_delivery_paused()) else {
         return Ok(false);
     };
-    let count_max = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX).min(TAKEN_MAX);
     let count_max = shared.map_or(count_max, |shared| count_max.min(shared.get().max(1) as usize));
     let (mut taken, mut bytes, mut expired_count) = (Vec::new(), 0, 0);
     let (mut expires_last, mut is_next_earlier) = (None, false);
@@ -570,7 +572,8 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
         credit.request_cut();
     }
     let numbers: Vec<JobNumber> = taken.iter().map(|(number, _)| *number).collect();
-    let written = write_messages(call, key, left, &numbers);
+    call.draft_reply();
+    let written = write_messages(call, key, left, &numbers).and_then(|bytes| call.confirm_reply().map(|()| bytes));
     if let (Err(_), Some(shared)) = (&written, shared) {
         // If a body is on disk, the command runs again.
         shared.add(taken.len() as i64);

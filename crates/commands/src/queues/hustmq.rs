@@ -17,6 +17,7 @@
 //!
 //! Source: hustmq's published API.
 
+use super::take::leasable_count;
 use super::{OVERDUE_MAX, ROW, is_current};
 use base::TimeMs;
 use base::number::{parse_i64, parse_u64};
@@ -217,6 +218,9 @@ fn get(call: &mut Call<'_>) -> Result<Answered, Error> {
     let (key, worker, is_done) = (call.arg(2), super::worker_at(call, 3)?, call.arg(4) == b"1");
     let now = call.now();
     call.tx.queue_catch_up(key, OVERDUE_MAX)?;
+    if !is_done {
+        leasable_count(call, key, 1)?;
+    }
     let Some(queue) = call.tx.queue(key)? else { return Ok(Err(NO_QUEUE)) };
     if queue.settings().is_delivery_paused() {
         return Ok(Err(ABSENT));
@@ -226,6 +230,11 @@ fn get(call: &mut Call<'_>) -> Result<Answered, Error> {
     let Some(job) = job else { return Ok(Err(ABSENT)) };
     let (number, priority, attempts) = (job.number, job.priority, job.attempts() + 1);
     let until = TimeMs(now.0.saturating_add_unsigned(queue.settings().retry_ms));
+    let (body_bytes, spilled_bytes) = call.tx.queue_body_bytes(key, &[number])?;
+    call.ensure_memory(spilled_bytes + body_bytes * (1 + call.reply.copy_count()))?;
+    if !call.reply.fits_receiver(body_bytes) {
+        return Err(engine::room::EXHAUSTED);
+    }
     let found = call.tx.queue_with_bodies(key, &[number])?;
     let body = found.and_then(|(queue, bodies)| Some(bodies.of(&queue.job(number)?).to_vec())).unwrap_or_default();
     call.tx.queue_lease(key, true, worker, Some(until), &[(number, attempts)]);

@@ -340,7 +340,7 @@ fn scan(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Ok(Flow::Done);
     };
     for job in jobs.iter().filter_map(|number| queue.job(*number)) {
-        // A refused reply drops only its strings, and most of a job is names and numbers.
+        // Formatting millions of jobs for a refused reply would take seconds.
         if call.reply.is_refused() {
             break;
         }

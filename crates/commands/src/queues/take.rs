@@ -8,14 +8,14 @@ use super::finish::hold_key;
 use super::{EXPIRED_MAX, OVERDUE_MAX, ROW, is_current};
 use base::TimeMs;
 use engine::call::{Call, Flow};
-use engine::error::Error;
+use engine::error::{Error, Limit};
 use engine::host::JobEvent;
 use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Share, Spec};
 use engine::touches::{KeyUse, Touches};
 use engine::waiting::Wait;
-use keyspace::Kind;
 use keyspace::partition::waiting::WakeWhen;
+use keyspace::{Kind, Shortage};
 use values::effect::queue::RemovalReason;
 use values::queue::{Job, JobNumber, Queue};
 use wire::reply::Reply;
@@ -25,6 +25,14 @@ const OPTIONS: &[(&str, u8)] = &[("TIMEOUT", 1), ("COUNT", 1), ("WORKER", 1), ("
 
 /// About the memory for giving out one job, apart from its body and the names: its lease, the effect, and the lists of this file.
 const JOB_BYTES: usize = 256;
+
+/// A queue may have this many leases however full the process is. Otherwise its workers could not drain it.
+const LEASES_MIN: usize = 256;
+
+const NO_MEMORY_FOR_LEASES: Error = Error::at(
+    Limit::Memory,
+    "OOM the process has no memory left for more leases; acknowledge or return the leased jobs of the queue",
+);
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
@@ -143,15 +151,38 @@ fn take(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(call.wait_for_keys(take.first..call.arg_count(), &wait))
 }
 
+/// How many of `count` jobs of a queue may be leased. A leased job takes more memory than a waiting one, and cannot spill.
+///
+/// # Errors
+/// None of them may, or only some, and the command may not do less.
+pub(super) fn leasable_count(call: &mut Call<'_>, key: &[u8], count: usize) -> Result<usize, Error> {
+    if call.refuse_growth != Some(Shortage::KeyMemory) || !call.checks_process_memory() {
+        return Ok(count);
+    }
+    let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().is_delivery_paused()) else {
+        return Ok(count);
+    };
+    let free_count = LEASES_MIN.saturating_sub(queue.leased_count());
+    if count.min(queue.len()) <= free_count || budget::has_room_to_grow(budget::UNMEASURED_BYTES_MAX, 0) {
+        Ok(count)
+    } else if 0 < free_count && call.may_do_less() {
+        Ok(free_count)
+    } else {
+        Err(NO_MEMORY_FOR_LEASES)
+    }
+}
+
 /// Gives out the next jobs of a queue. Returns whether there were any.
 pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Result<bool, Error> {
+    let allowed_count = if take.no_ack { take.count } else { leasable_count(call, key, take.count)? };
     let (now, may_do_less, limit) = (call.now(), call.may_do_less(), call.result_limit());
     let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().is_delivery_paused()) else {
         return Ok(false);
     };
     let job_bytes = JOB_BYTES + 2 * key.len() + take.worker.len();
-    let wanted_count = take.count.min(queue.len());
-    let count_max = fitting_count(wanted_count, may_do_less, |count| Ok(count * job_bytes))?;
+    let wanted_count = allowed_count.min(queue.len());
+    let count_max =
+        fitting_count(wanted_count, may_do_less, |count, factor| Ok(budget::has_room(factor * count * job_bytes)))?;
     limit.ensure_memory(count_max * job_bytes)?;
     let mut taken = Vec::new();
     let mut expired_count = 0;
@@ -181,8 +212,10 @@ pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Res
         return Ok(true);
     }
     let mut numbers: Vec<JobNumber> = taken.iter().map(|job| job.number).collect();
-    let count = fitting_count(numbers.len(), may_do_less, |count| {
-        Ok(count * job_bytes + body_memory(call, key, &numbers[..count])?)
+    let count = fitting_count(numbers.len(), may_do_less, |count, factor| {
+        let (body_bytes, memory_bytes) = body_sizes(call, key, &numbers[..count])?;
+        Ok(call.reply.fits_receiver(factor * (count * job_bytes + body_bytes))
+            && budget::has_room(factor * (count * job_bytes + memory_bytes)))
     })?;
     numbers.truncate(count);
     taken.truncate(count);
@@ -211,21 +244,21 @@ pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Res
     Ok(true)
 }
 
-/// The memory for reading the bodies of these jobs, and for their copies in a reply.
-fn body_memory(call: &mut Call<'_>, key: &[u8], numbers: &[JobNumber]) -> Result<usize, Error> {
+/// The size of the bodies of these jobs, and the memory for reading them and for their copies in a reply.
+fn body_sizes(call: &mut Call<'_>, key: &[u8], numbers: &[JobNumber]) -> Result<(usize, usize), Error> {
     let (bytes, spilled_bytes) = call.tx.queue_body_bytes(key, numbers)?;
-    Ok(spilled_bytes + bytes * call.reply.copy_count())
+    Ok((bytes, spilled_bytes + bytes * call.reply.copy_count()))
 }
 
-/// Returns `count` if the process has the memory for that many jobs. Otherwise returns fewer, but at least one, and leaves half of the
-/// memory to other workers.
+/// Returns `count` if that many jobs fit. Otherwise returns fewer, but at least one, and leaves half of the memory to other workers.
+/// `fits` gets a count, and the factor for its memory.
 fn fitting_count(
     mut count: usize,
     may_do_less: bool,
-    mut bytes_of: impl FnMut(usize) -> Result<usize, Error>,
+    mut fits: impl FnMut(usize, usize) -> Result<bool, Error>,
 ) -> Result<usize, Error> {
     let mut factor = 1;
-    while 1 < count && may_do_less && !budget::has_room(factor * bytes_of(count)?) {
+    while 1 < count && may_do_less && !fits(count, factor)? {
         (count, factor) = (count / 2, 2);
     }
     Ok(count)
@@ -271,7 +304,7 @@ fn peek(call: &mut Call<'_>) -> Result<Flow, Error> {
         numbers.reverse();
         numbers.truncate(wanted);
     }
-    let bytes = body_memory(call, key, &numbers)?;
+    let (_, bytes) = body_sizes(call, key, &numbers)?;
     call.ensure_memory(bytes)?;
     write_jobs(call, key, &numbers, false)?;
     Ok(Flow::Done)

@@ -414,6 +414,7 @@ fn search(call: &mut Call<'_>, form: Form) -> Result<Flow, Error> {
     scored.sort_unstable_by(Scored::order);
     let (mut image, count) = (Vec::new(), scored.len());
     encode_image(&mut image, count, scored.into_iter());
+    call.confirm_reply()?;
     let event = if form.is_search() { "geosearchstore" } else { "georadiusstore" };
     store(call, target, count, &image, event)
 }

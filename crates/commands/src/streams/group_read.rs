@@ -178,6 +178,8 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
             ReadFrom::New => read_new(call, key, &read),
             ReadFrom::Pending(after) => read_pending(call, key, &read, after),
         };
+        // A stream without entries leaves the draft open.
+        let served = served.and_then(|is_served| call.confirm_reply().map(|()| is_served));
         if let (Err(_), Some(savepoint)) = (&served, &savepoint) {
             call.tx.roll_back(savepoint);
         }

@@ -3,12 +3,10 @@
 
 use super::{Stop, Tx};
 use crate::partition::PageCursor;
+use budget::{UNMEASURED_BYTES_MAX, has_room};
 
 /// Pages are evicted for this many batches beyond what the transaction has read, so that it need not evict after each step.
 const SPARE_BATCHES: usize = 16;
-
-/// Reads take this much memory between two measurements of the process.
-const UNMEASURED_BYTES_MAX: usize = 4 << 20;
 
 /// The hand of the clock that evicts the pages of the locked partitions.
 #[derive(Default)]
@@ -20,16 +18,17 @@ pub(super) struct Eviction {
 }
 
 impl Tx<'_> {
-    /// Sets the function that tells whether the process has memory for some bytes. With one, a read from disk can fail with
-    /// [`Stop::NoMemory`].
+    /// Sets whether a read from disk fails with [`Stop::NoMemory`] if the process lacks the memory for it.
     #[inline]
-    pub fn limit_reads(&mut self, has_room: Option<fn(usize) -> bool>) {
-        self.has_room = has_room;
+    pub fn limit_reads(&mut self, limits_reads: bool) {
+        self.limits_reads = limits_reads;
     }
 
     /// Checks a read from disk that takes `bytes` of memory, unless it follows a change that cannot be undone.
     pub(super) fn ensure_room_to_read(&mut self, bytes: usize) -> Result<(), Stop> {
-        let Some(has_room) = self.has_room else { return Ok(()) };
+        if !self.limits_reads {
+            return Ok(());
+        }
         let rare = self.rare();
         rare.unmeasured_bytes += bytes;
         if rare.unmeasured_bytes <= UNMEASURED_BYTES_MAX {

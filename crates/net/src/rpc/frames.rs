@@ -13,6 +13,10 @@ use tokio::sync::Notify;
 /// Bytes of one read. A larger body is written from a buffer of its own.
 const BUFFER_BYTES: usize = 64 << 10;
 const HEAD_BYTES: usize = 17;
+/// An answer is in its frame, and in the reply to its client.
+const ANSWER_COPY_COUNT: usize = 2;
+/// Takes the place of the kind of an answer for which the process has no memory. No frame has this number.
+pub(super) const SKIPPED: u8 = 0;
 
 fn put_head(out: &mut Vec<u8>, bytes: usize, id: u64, kind: Kind) {
     out.extend_from_slice(&(bytes as u64).to_le_bytes());
@@ -151,13 +155,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let mut head = [0; HEAD_BYTES];
         self.0.read_exact(&mut head).await?;
         let (bytes, id, kind) = read_head(&head).expect("the head is complete");
-        let mut body = vec![0; bytes.min(BUFFER_BYTES as u64) as usize];
-        self.0.read_exact(&mut body).await?;
-        let rest = bytes - body.len() as u64;
-        if 0 < rest && ((&mut self.0).take(rest).read_to_end(&mut body).await? as u64) < rest {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+        if kind == Kind::Answer as u8 && (budget::UNMEASURED_BYTES_MAX as u64) < bytes {
+            match Box::pin(self.read_large_answer(bytes)).await? {
+                Some(body) => each(id, kind, body),
+                None => each(id, SKIPPED, Vec::new()),
+            }
+        } else {
+            let mut body = vec![0; bytes.min(BUFFER_BYTES as u64) as usize];
+            self.0.read_exact(&mut body).await?;
+            let rest = bytes - body.len() as u64;
+            if 0 < rest && ((&mut self.0).take(rest).read_to_end(&mut body).await? as u64) < rest {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            each(id, kind, body);
         }
-        each(id, kind, body);
         while let Ok((bytes, id, kind)) = read_head(self.0.buffer())
             && let Some(body) = self.0.buffer()[HEAD_BYTES..].get(..bytes as usize)
         {
@@ -165,6 +176,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             self.0.consume(HEAD_BYTES + bytes as usize);
         }
         Ok(())
+    }
+
+    /// Reads the body of an answer. If the process has no memory for it, skips it and returns `None`.
+    async fn read_large_answer(&mut self, bytes: u64) -> io::Result<Option<Vec<u8>>> {
+        let mut body = Vec::new();
+        let promise = budget::Promise::ask((bytes as usize).saturating_mul(ANSWER_COPY_COUNT));
+        let fits = promise.is_some() && body.try_reserve_exact(bytes as usize).is_ok();
+        let mut source = (&mut self.0).take(bytes);
+        if fits {
+            while 0 < source.limit() && 0 < source.read_buf(&mut body).await? {}
+        } else {
+            tokio::io::copy(&mut source, &mut tokio::io::sink()).await?;
+        }
+        if 0 < source.limit() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(fits.then_some(body)) }
     }
 }
 

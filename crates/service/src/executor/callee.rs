@@ -116,6 +116,9 @@ impl<'c> Callee<'c> {
                 session.address = (call.shard == 0).then(|| call.address.as_str().into());
             }
         }
+        let is_sent_whole = self.link.number != 0 && !(call.takes_parts && executor.guest.is_some());
+        executor.scratch.memory.receiver_bytes_max =
+            call.reply_bytes_max.filter(|_| is_sent_whole || call.step.is_some());
         session.user = user;
         session.is_authenticated = true;
         session.s3_request = call.s3_request.clone().map(|S3Context { operation, id, user }| {

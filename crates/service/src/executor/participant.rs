@@ -10,6 +10,8 @@
 //!   the decision.
 //! - `Prepare` succeeds only if a majority has the disk space for `Apply`. If that is gone nevertheless, `Apply` waits for it.
 //! - `Apply` checks nothing else. Its changes depend only on the locked keys and on the intent, which has the choices of the trial.
+//! - The memory for the replies and the record of `Apply` stays promised from `Prepare` on. A later leader has no such promise, and
+//!   leaves out a reply that does not fit.
 //! - Only `Run` and `Read` get commands without keys. So no intent has a script.
 //! - Shard 0 gets its commands with `Lock`, and runs them at `Run`. It locks no blob, because the other shards keep their keys
 //!   locked until after that.
@@ -21,8 +23,10 @@ use super::staging::{KeptBodies, KeptWork};
 use super::{Executor, Transport, root};
 use crate::Server;
 use crate::shards::transactions::{KeptReplies, SMALL_RECORD_BYTES};
+use base::codec::put_varint;
 use base::slot::slot_of;
 use base::{DbId, PartitionId, Reader, TimeMs, Truncated};
+use budget::Promise;
 use engine::acl::Account;
 use engine::exec;
 use engine::footprint::{key_set_of, keys_of};
@@ -31,7 +35,7 @@ use engine::nested::Origin;
 use engine::role::Role;
 use engine::route::{Data, Dispatch};
 use engine::run::{Resolved, resolve_internal};
-use engine::runner::{self, Runner};
+use engine::runner::{self, Runner, Trial};
 use engine::table;
 use engine::transaction::Transaction;
 use engine::{Error, Flags, Flow, Limit, refuse};
@@ -61,6 +65,17 @@ const LARGE_WORK_BYTES: usize = 16 << 10;
 const FRAME_BYTES: usize = 1 << 10;
 /// Bytes that MSET or DEL adds to a record for an argument, besides the argument.
 const ARG_FRAME_BYTES: usize = 4;
+
+const REPLY_TOO_LARGE: &str = "UNCERTAIN the transaction is committed, but the new leader of its shard has no memory for the reply to this command";
+
+/// What `Prepare` has found out.
+#[derive(Default)]
+struct Prepared {
+    intent: Vec<u8>,
+    /// About the size of the record that will apply the intent.
+    record_bytes: usize,
+    reply_bytes: usize,
+}
 
 /// Why a step has changed nothing.
 pub(super) enum Stop {
@@ -103,6 +118,8 @@ struct Task<'t> {
     watched: Option<&'t Transaction>,
     /// Whether the coordinator waits for the replies.
     is_awaited: bool,
+    /// Whether it adds up the sizes of the replies before it decides.
+    counts_replies: bool,
 }
 
 /// What a step has got so far.
@@ -294,7 +311,9 @@ impl Executor {
             Fetch::decode(if request.kind == Kind::Lock { &step.payload } else { &[] }, self.session.may_stray)?;
         let kept = kept.as_ref();
         let commands = kept.filter(|_| request.kind == Kind::Run).map_or(&commands, |kept| &kept.commands);
-        let (task, mut pass) = (Task { step, work, commands, kept, changes, fetch, watched, is_awaited }, None);
+        let counts_replies = self.scratch.memory.receiver_bytes_max.is_some();
+        let task = Task { step, work, commands, kept, changes, fetch, watched, is_awaited, counts_replies };
+        let mut pass = None;
         loop {
             match self.run_task(&task, progress) {
                 Err(Stop::Spilled(wanted)) => match server.node.fetch(wanted).await {
@@ -502,7 +521,7 @@ impl<'t> Task<'t> {
         {
             return Ok(Receipt::new(status));
         }
-        let (mut intent, mut promised_bytes) = (Vec::new(), 0);
+        let mut prepared = Prepared::default();
         if matches!(request.kind, Kind::Prepare | Kind::Run) {
             let locked_at = server.transactions.participant.lock().lock_of(request.id()).map(|(_, time)| time);
             let time = self.time_of_work(locked_at.filter(|_| self.kept.is_none()).unwrap_or(now));
@@ -512,7 +531,7 @@ impl<'t> Task<'t> {
                 runner.call.judge_as_worker();
             }
             if request.kind == Kind::Prepare {
-                (intent, promised_bytes) = self.prepare(server, runner)?;
+                prepared = self.prepare(server, runner)?;
             }
             runner.call.tx.set_time(now);
             if request.kind == Kind::Run && (locked_at.is_some() || progress.ticket.is_some()) {
@@ -536,9 +555,18 @@ impl<'t> Task<'t> {
             participant.hold(request, ticket, now, progress.sender);
             self.kept.into_iter().for_each(|kept| participant.attach(request.id(), Arc::<KeptWork>::clone(kept)));
         }
-        let step = participant.handle(request, &intent, self.first_key());
+        // It lasts until the work is done, although the participant releases the lock before.
+        let promise = participant.attached::<Promise>(request.id());
+        if request.kind == Kind::Apply && promise.is_none() {
+            call.reply.allow_loss();
+        }
+        let step = participant.handle(request, &prepared.intent, self.first_key());
         if request.kind == Kind::Prepare && step.statuses == [Status::Done] {
-            participant.promise(request.id(), promised_bytes);
+            let bytes = prepared.reply_bytes * call.reply.copy_count() + prepared.record_bytes;
+            if budget::UNMEASURED_BYTES_MAX < bytes {
+                participant.attach(request.id(), Arc::new(Promise::keep(bytes)));
+            }
+            participant.promise(request.id(), prepared.record_bytes);
             server.node.journal.set_promised_bytes(participant.promised_bytes());
         }
         drop(participant);
@@ -553,6 +581,9 @@ impl<'t> Task<'t> {
         }
         let mut receipt =
             Receipt { statuses: step.statuses, number: call.has_taken().into(), ..Receipt::new(Status::Done) };
+        if request.kind == Kind::Prepare && self.counts_replies {
+            put_varint(&mut receipt.payload, prepared.reply_bytes as u64);
+        }
         if runs_at.is_some() {
             self.run(server, call, progress.ends)?;
             if !self.set_fetch_time(call) {
@@ -651,23 +682,23 @@ impl<'t> Task<'t> {
         undoable.any(|(resolved, _)| engine::quotas::has_database_quotas() || !is_plain(resolved))
     }
 
-    /// Tries the commands out. Returns the intent, and about the size of the record that will apply it.
-    fn prepare(&'t self, server: &Server, runner: &mut Runner<'t>) -> Result<(Vec<u8>, usize), Stop> {
-        let (choices, changed_bytes) = if self.may_abort() {
+    /// Tries the commands out.
+    fn prepare(&'t self, server: &Server, runner: &mut Runner<'t>) -> Result<Prepared, Stop> {
+        let Trial { choices, changed_bytes, reply_bytes } = if self.may_abort() {
             runner.call.follow_session();
-            let (choices, changed_bytes) = runner.try_out(self.commands)?;
-            self.check_room(&runner.call, choices.len())?;
-            (choices, changed_bytes)
+            let trial = runner.try_out(self.commands)?;
+            self.check_room(&runner.call, trial.choices.len())?;
+            trial
         } else {
             let arg_count: usize = self.commands.commands().map(|(_, args)| args.count()).sum();
-            (Vec::new(), self.work.commands.len() + arg_count * ARG_FRAME_BYTES)
+            Trial { changed_bytes: self.work.commands.len() + arg_count * ARG_FRAME_BYTES, ..Trial::default() }
         };
         let record_bytes = changed_bytes + self.work.changes.len() + FRAME_BYTES;
         let intent = self.intent(&runner.call, &choices, record_bytes);
         let refusal = |_| Claim::Batch.refusal(&server.node.journal, intent.len() + record_bytes);
         match runner.call.refuse_growth.and_then(refusal) {
             Some(shortage) => Err(Error::from(shortage).into()),
-            None => Ok((intent, record_bytes)),
+            None => Ok(Prepared { intent, record_bytes, reply_bytes }),
         }
     }
 
@@ -721,12 +752,17 @@ impl<'t> Task<'t> {
         call.repeat_choices(self.work.choices);
         let start = call.reply.mark();
         for (resolved, args) in self.commands.commands() {
+            let reply_start = call.reply.mark();
             let is_damaged = call.step(resolved, args, Origin::Queue).limit == Some(Limit::Damage);
             if is_damaged && self.step.request.kind == Kind::Apply && resolved.spec.flags.has(Flags::WRITE) {
                 // The intent stays, so a member with intact pages applies all of it.
                 let source = "a decided transaction needs a page that cannot be read".into();
                 let stopped = server.node.journal.stop(journal::Error::Visitor { at: journal::Position::ZERO, source });
                 panic!("a decided transaction cannot be applied: {stopped}");
+            }
+            if call.reply.take_loss() {
+                call.reply.rewind(reply_start);
+                call.reply.error(REPLY_TOO_LARGE);
             }
             ends.push(call.reply.since(start).len());
         }

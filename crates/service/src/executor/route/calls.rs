@@ -189,6 +189,9 @@ impl Dispatcher<'_> {
             && self.executor.waited_ms == 0;
         call.is_repeatable = only_reads(flags);
         call.may_block = flags.has(Flags::BLOCKING);
+        // A reply is in the answer and in the output. Other protocols translate it, too.
+        let copy_count = if self.executor.origin == Origin::Resp { 2 } else { 3 };
+        call.reply_bytes_max = crate::memory::answer_room_bytes(&self.executor.server).map(|bytes| bytes / copy_count);
     }
 
     /// A call with one command. `args` are those after its name.

@@ -5,8 +5,8 @@ use crate::executor::route::Dispatcher;
 use crate::executor::route::calls::{Called, Retries};
 use crate::executor::route::transaction::RemoteWatch;
 use crate::socket::End;
-use base::DbId;
 use base::slot::slot_of;
+use base::{DbId, Reader};
 use engine::level::Level;
 use engine::run::Resolved;
 use engine::transaction::is_atomic_command;
@@ -49,6 +49,8 @@ pub(super) struct Part {
     pub(super) writes: bool,
     watch: Watch,
     replies: Vec<Vec<u8>>,
+    /// The size of the replies that `Apply` will return.
+    prepared_bytes: usize,
     /// The number and the payload of the receipt.
     pub(super) number: u64,
     pub(super) output: Vec<u8>,
@@ -74,6 +76,8 @@ pub(super) struct Attempt<'a> {
     /// Whether a prepared shard takes one.
     takes: bool,
     pub(super) level_error: Option<Vec<u8>>,
+    /// The size of the replies for which this node had memory when it sent `Prepare`.
+    reply_bytes_max: Option<usize>,
     lease_ms: u64,
     pub(super) copied_bytes: u64,
     /// Its value when the last requests were sent.
@@ -96,6 +100,7 @@ impl<'a> Attempt<'a> {
             is_of_worker: false,
             takes: false,
             level_error: None,
+            reply_bytes_max: None,
             lease_ms,
             copied_bytes: 0,
             asked_copied_bytes: 0,
@@ -267,6 +272,12 @@ impl<'a> Attempt<'a> {
         let (kind, mut call) = (request.kind, self.dispatcher.new_call(shard, Flags::WRITE));
         let has_work =
             !matches!(kind, Kind::Apply | Kind::Abort) && (kind != Kind::Lock || self.locks_with_work || shard == 0);
+        if kind == Kind::Prepare {
+            self.reply_bytes_max = call.reply_bytes_max;
+        }
+        if kind == Kind::Run {
+            call.reply_bytes_max = call.reply_bytes_max.map(|bytes| bytes.saturating_sub(self.prepared_bytes()));
+        }
         let (commands, payload) = if has_work { self.work_for(shard, kind) } else { Default::default() };
         let part = &self.parts[&shard];
         if self.replaced.is_some() || !has_work {
@@ -306,6 +317,11 @@ impl<'a> Attempt<'a> {
             step: Some(Box::new(step)),
             ..call
         }
+    }
+
+    /// The size of the replies of all prepared shards.
+    fn prepared_bytes(&self) -> usize {
+        self.parts.values().fold(0, |bytes, part| part.prepared_bytes.saturating_add(bytes))
     }
 
     fn store(&mut self, shard: u32, kind: Kind, called: Called) -> Status {
@@ -349,6 +365,14 @@ impl<'a> Attempt<'a> {
                 self.part(shard).output = receipt.payload;
             }
             Kind::Compute => self.part(shard).output = receipt.payload,
+            Kind::Prepare => {
+                self.part(shard).prepared_bytes = Reader::new(&receipt.payload).varint().unwrap_or(0) as usize;
+                let bytes_max = self.reply_bytes_max.unwrap_or(usize::MAX).max(budget::UNMEASURED_BYTES_MAX);
+                if bytes_max < self.prepared_bytes() {
+                    self.failed.get_or_insert(Failed::Final(Ended::Refused(engine::room::EXHAUSTED)));
+                    return Status::Refused;
+                }
+            }
             _ if !receipt.payload.is_empty() => self.level_error = Some(receipt.payload),
             _ => {}
         }
