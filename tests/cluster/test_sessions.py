@@ -283,6 +283,27 @@ def test_the_state_of_each_connection_outlives_a_transfer(cluster):
         assert tracking.read() == [b"invalidate", None]
 
 
+@pytest.mark.parametrize(
+    ("before", "change"),
+    [
+        ("DEL watched", "SET watched 1; DEL watched"),
+        ("DEL watched", "SET watched 1; FLUSHDB"),
+        ("SET watched 1", "DEL watched; SET watched 1"),
+    ],
+)
+def test_a_watch_notices_what_has_happened_while_another_node_was_the_leader(cluster, before, change):
+    leader, other = cluster.leader(), cluster.follower()
+    with leader.connect() as own, other.connect() as remote, other.connect() as writer:
+        leader.call(*before.split())
+        assert [client.call("WATCH", "watched") for client in (own, remote)] == [b"OK"] * 2
+        cluster.make_leader(other)
+        assert set(writer.pipeline(commands(change))) <= {b"OK", 1}
+        cluster.make_leader(leader)
+        for client in (own, remote):
+            assert client.pipeline(commands("MULTI; SET guarded 1; EXEC"))[-1] is None
+            assert client.pipeline(commands("WATCH watched; MULTI; SET guarded 1; EXEC"))[-1] == [b"OK"]
+
+
 def test_sentinel_clients_learn_of_a_new_leader(cluster):
     former, successor = cluster.leader(), cluster.follower()
     with subscriber(former, "+switch-master") as client:

@@ -23,7 +23,8 @@
 //!   draws a random number or removes a key because it has expired since.
 //!
 //! # Deliberately not here
-//! - Notifying subscribers, blocked commands or watching clients. A follower has none.
+//! - Notifying subscribers, blocked commands or watching clients. When a node begins to lead, all absent keys that
+//!   its clients watch count as changed.
 //! - Deciding whether a record is committed and may be replayed. The caller does that.
 //! - Before a follower becomes leader and runs commands, it calls [`Keyspace::follow_annotations`] if one of its
 //!   partitions [has annotations](Partition::has_annotations), as [`finish_restart`] does.

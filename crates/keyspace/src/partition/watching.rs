@@ -71,6 +71,14 @@ impl Watching {
         }
     }
 
+    /// Notes that any key may have been created.
+    pub fn see_all(&mut self) {
+        let witnesses = std::mem::take(&mut self.keys).into_values().flat_map(BTreeMap::into_values);
+        for seen in witnesses.filter_map(|seen| seen.upgrade()) {
+            seen.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// The absent keys of a database that are watched.
     pub fn keys(&self, db: DbId) -> impl Iterator<Item = &[u8]> {
         self.keys.get(&db).into_iter().flat_map(BTreeMap::keys).map(Vec::as_slice)

@@ -222,6 +222,8 @@ impl<'n> Performer<'n> {
             node.keyspace.follow_annotations();
         }
         if !cluster.gate.leader_epoch().leads() {
+            // The writes of other leaders were replayed or loaded, which no witness notices.
+            node.keyspace.ids().for_each(|id| node.keyspace.lock(id).waiting.watching.see_all());
             cluster.gate.begin_epoch();
         }
         cluster.hooks().begin_serving();
