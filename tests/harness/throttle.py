@@ -14,11 +14,14 @@ Address = tuple[str, int]
 
 
 class Throttle:
-    """Forwards connections from `address` to `target`. All of them share `bytes_per_second` in that direction."""
+    """Forwards connections from `address` to `target`. All of them share `bytes_per_second` in that direction.
+
+    A test may change that rate at any time.
+    """
 
     def __init__(self, address: Address, target: Address, bytes_per_second: int) -> None:
         self.forwarded_bytes = self.connection_count = 0
-        self._target, self._bytes_per_second = target, bytes_per_second
+        self._target, self.bytes_per_second = target, bytes_per_second
         self._link, self._free_at = threading.Lock(), 0.0
         self._listener = socket.create_server(address)
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
@@ -54,7 +57,7 @@ class Throttle:
         with self._link:
             now = time.monotonic()
             self.forwarded_bytes += count
-            self._free_at = max(self._free_at, now) + count / self._bytes_per_second
+            self._free_at = max(self._free_at, now) + count / self.bytes_per_second
             delay = self._free_at - now
         time.sleep(delay)
 

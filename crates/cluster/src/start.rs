@@ -65,6 +65,8 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     server.node.blobs.store.set_replication_hook(Arc::new(BlobFileReplicator(Arc::clone(&coordinator))));
     let dial = dialer(coordinator.credentials.clone());
     let peers = Peers::new(cluster.me(), dial, Arc::clone(&server.node), peer_runtime.handle().clone());
+    // Until the supervisor of the shards has listed them.
+    cluster.set_awaits_replicas(true);
     server.node.start_cluster(Arc::new(NodeHooks { coordinator: Arc::clone(&coordinator), peers }));
     let timely = peer_runtime.handle();
     net::tasks::spawn_on(timely, net::tasks::needed(crate::member::gossip::run(Arc::clone(&coordinator))));

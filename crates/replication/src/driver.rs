@@ -15,6 +15,7 @@
 
 use crate::action::Action;
 use crate::append::NewEntry;
+use crate::catch_up::CatchUp;
 use crate::checkpoints::Draft;
 use crate::device::Device;
 use crate::entries::{Entries, Entry, InconsistentLog, LogEnd};
@@ -82,6 +83,8 @@ pub struct MemberStatus {
     pub is_full: bool,
     /// Whether it lacks blob files that other members have, according to its last frame.
     pub lacks_blob_files: bool,
+    /// Whether its node lacks log that was committed before its start, according to its last response.
+    pub is_catching_up: bool,
 }
 
 /// The Raft state machine of one member: it takes [`Event`]s and returns [`Action`]s, and does no I/O.
@@ -138,6 +141,7 @@ pub struct Driver {
     pub(crate) draft: Option<Draft>,
     pub(crate) compacted: Compacted,
     pub(crate) device: Device,
+    pub(crate) catch_up: CatchUp,
     pub(crate) has_log: bool,
     pub(crate) lists: MemberLists,
     pub(crate) features: u64,
@@ -221,6 +225,7 @@ impl Driver {
             draft: None,
             compacted: Compacted::default(),
             device: Device::default(),
+            catch_up: CatchUp::default(),
             has_log,
             lists: MemberLists::default(),
             features: 0,
@@ -420,7 +425,8 @@ impl Driver {
                 me if me == self.me => (*is_full, *lacks_blob_files),
                 MemberId(id) => (full_peers.contains(&id), lacking_peers.contains(&id)),
             };
-            MemberStatus { member: member.clone(), stored, silent_ns, is_full, lacks_blob_files }
+            let is_catching_up = self.is_catching_up(member.id.0);
+            MemberStatus { member: member.clone(), stored, silent_ns, is_full, lacks_blob_files, is_catching_up }
         };
         self.members.list().iter().map(status).collect()
     }
@@ -483,6 +489,7 @@ impl Driver {
             self.last_heard_ns.insert(from, self.now_ns);
         }
         self.device.update_peer(from, kind, metadata);
+        self.note_progress(&message);
         match kind {
             _ if !self.has_log => return self.receive_without_log(&message),
             MEMBER_LIST => return self.receive_list(&message),

@@ -15,7 +15,7 @@
 //!
 //! Raft uses `commit_term` only in elections. In the response to a heartbeat or an append, it has the room that a full sender has left
 //! after the entry `last`: `free_bytes:u32 reserve_bytes:u30 has_declined:u1 is_refusing:u1`, or zero.
-//! Earlier releases send zero, and ignore it.
+//! Earlier releases send zero, and ignore it. Except in a rejection, `reject_hint` is used by `catch_up`.
 //!
 //! Deliberately not here: a frame's length prefix and the cluster secret, which belong to the connection.
 //!

@@ -47,6 +47,7 @@
 //! | `turn` | the state machine: turns the `raft` crate's `Ready` into actions |
 //! | `leading` | when a leader serves, proposes, transfers leadership and steps down |
 //! | `flow` | flow control: each entry is sent to each member once |
+//! | `catch_up` | whether a member has the log that was committed before its start |
 //! | `checkpoints` | when a checkpoint is installed; log compaction |
 //! | `device` | what a leader does when its device is full or hangs |
 //! | `entries` | the log's index: where each entry is in this node's journal |
@@ -85,6 +86,7 @@
 mod action;
 mod append;
 mod archived;
+mod catch_up;
 mod checkpoints;
 mod device;
 mod driver;

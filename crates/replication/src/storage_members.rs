@@ -88,7 +88,7 @@ impl Driver {
         if !self.has_confirmed_list(to) {
             message.context = self.members.encode().into();
         }
-        self.send(&message);
+        self.send(message);
     }
 
     fn message(&self, kind: MessageType, to: u64) -> Message {
@@ -163,13 +163,13 @@ impl Driver {
                 None => {}
             }
         }
-        self.send(&self.message(MEMBER_LIST_RESPONSE, message.from));
+        self.send(self.message(MEMBER_LIST_RESPONSE, message.from));
         Ok(())
     }
 
     /// Makes the leader of an earlier term step down, as Raft does. Otherwise this member would ignore it forever.
     fn report_term(&mut self, leader: u64) {
-        self.send(&Message { reject: true, ..self.message(MEMBER_LIST_RESPONSE, leader) });
+        self.send(Message { reject: true, ..self.message(MEMBER_LIST_RESPONSE, leader) });
     }
 
     /// The list in a message, unless it has none or this member knows a later one.

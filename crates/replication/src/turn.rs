@@ -100,7 +100,7 @@ impl Driver {
         }
         for mut message in ready.take_messages() {
             self.strip_probe(&mut message);
-            self.send(&message);
+            self.send(message);
         }
         for state in ready.take_read_states() {
             let read = state.request_ctx.first_chunk().expect("reads are named by eight bytes");
@@ -169,7 +169,7 @@ impl Driver {
         };
         let (immediate, messages) = ready.take_persisted_messages().into_iter().partition(needs_no_sync);
         let immediate: Vec<Message> = immediate;
-        for message in &immediate {
+        for message in immediate {
             self.send(message);
         }
         self.unsynced.push_back(Unsynced { number: ready.number(), end: self.appended_end, messages });
@@ -199,13 +199,14 @@ impl Driver {
         while self.unsynced.front().is_some_and(|front| front.end <= self.durable) {
             let Some(Unsynced { number, messages, .. }) = self.unsynced.pop_front() else { return };
             self.raw.on_persist_ready(number);
-            for message in &messages {
+            for message in messages {
                 self.send(message);
             }
         }
     }
 
-    pub(crate) fn send(&mut self, message: &Message) {
+    pub(crate) fn send(&mut self, mut message: Message) {
+        self.put_progress(&mut message);
         let last = if self.leads() { self.matched_min() } else { self.entries().last() };
         let sent_ns = match message.get_msg_type() {
             MessageType::MsgHeartbeat | MessageType::MsgTimeoutNow => self.now_ns,
@@ -214,7 +215,7 @@ impl Driver {
         };
         let Device { is_full, lacks_blob_files, room, .. } = self.device;
         let metadata = Metadata { last, sent_ns, is_full, lacks_blob_files, room };
-        let frame = Frame::new(self.members.cluster, message, metadata);
+        let frame = Frame::new(self.members.cluster, &message, metadata);
         self.queue.push_back(Action::Send(frame));
     }
 

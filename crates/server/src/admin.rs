@@ -49,6 +49,7 @@ const _: () = assert!(HEAD_SECONDS_MAX < CONNECTION_SECONDS_MAX, "a late head mu
 const TEXT: &str = "text/plain; charset=utf-8";
 const NO_QUORUM: &str = "no quorum: this node is not in contact with a leader that serves commands\n";
 const JOINING: &str = "joining: this node is catching up, and does not vote yet\n";
+const CATCHING_UP: &str = "catching up: this node lacks writes from before its start\n";
 const INDEX: &str = "larder\n\n/metrics       Prometheus metrics\n/health/live   liveness probe\n\
                      /health/ready  readiness probe\n";
 
@@ -125,11 +126,12 @@ fn respond<B>(request: &Request<B>, source: &Arc<dyn MetricsSource>) -> Response
         "/health/live" => text_response(StatusCode::OK, TEXT, "alive\n".to_owned()),
         "/health/ready" => match source.health() {
             Health::Ready => text_response(StatusCode::OK, TEXT, "ready\n".to_owned()),
-            Health::NoQuorum | Health::Joining if request.uri().query() == Some("local") => {
+            Health::NoQuorum | Health::Joining | Health::CatchingUp if request.uri().query() == Some("local") => {
                 text_response(StatusCode::OK, TEXT, "ready\n".to_owned())
             }
             Health::NoQuorum => text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, NO_QUORUM.to_owned()),
             Health::Joining => text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, JOINING.to_owned()),
+            Health::CatchingUp => text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, CATCHING_UP.to_owned()),
             Health::NotReady(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
         },
         _ => text_response(StatusCode::NOT_FOUND, TEXT, format!("not found; the available paths are:\n\n{INDEX}")),

@@ -17,6 +17,8 @@ pub enum Health {
     NoQuorum,
     /// The node itself is ready, but it does not vote yet. A rolling restart must not go on to the next node.
     Joining,
+    /// The node itself is ready, but it lacks log that was committed before its start. A rolling restart must wait, too.
+    CatchingUp,
 }
 
 /// After this much silence, a member counts as suspect. A leader hears from each member several times a second.
@@ -57,7 +59,12 @@ impl Server {
     /// A full disk does not count. The node still serves reads, and the deletions that end the fault.
     pub fn readiness(&self) -> Health {
         match self.membership() {
-            Health::NoQuorum if self.shards().is_sharded() && self.reaches_any_shard() => Health::Ready,
+            Health::NoQuorum if self.shards().is_sharded() && self.reaches_any_shard() => {
+                // Without a leader, shard 0 cannot catch up.
+                let awaits_replicas = self.node.cluster.as_ref().is_some_and(Cluster::awaits_replicas);
+                let is_awaited = self.node.is_catching_up() && (awaits_replicas || !self.router().is_down(0));
+                if is_awaited { Health::CatchingUp } else { Health::Ready }
+            }
             health => health,
         }
     }
@@ -78,6 +85,7 @@ impl Server {
             _ if self.process.is_stopping() => Health::NotReady("the server is stopping".to_owned()),
             Some(member) if !has_quorum(member) => Health::NoQuorum,
             Some(member) if is_joining(member) => Health::Joining,
+            Some(_) if self.node.is_catching_up() => Health::CatchingUp,
             _ => Health::Ready,
         }
     }

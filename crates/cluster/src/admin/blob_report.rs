@@ -6,7 +6,7 @@ use crate::blobs::monitor::configured_copies;
 use crate::blobs::progress::{Move, Phase, Progress};
 use crate::blobs::{Placer, Topology};
 use crate::member::copies::{Copies, CopyProgress};
-use crate::member::view::view;
+use crate::member::view::{is_heard, view};
 use crate::replicas::{self, ReplicaState};
 use engine::cluster::MemberState;
 use node::manifest::Features;
@@ -24,6 +24,8 @@ pub(crate) struct Report {
     /// `None` if every member stores every file, or before the first scan.
     progress: Option<Progress>,
     replicas: ReplicaState,
+    /// A member that has started, and still lacks log of any shard.
+    catching_up: Option<MemberId>,
     snapshot: Option<(MemberId, CopyProgress)>,
 }
 
@@ -74,8 +76,16 @@ impl Placer {
             _ => "scanning",
         };
         let replicas = self.coordinator().map_or(ReplicaState::Settled, |coordinator| replicas::state(&coordinator));
-        Report { state, copies, topology, progress, replicas, snapshot: Copies::of(server).copy() }
+        let (catching_up, snapshot) = (catching_up(server), Copies::of(server).copy());
+        Report { state, copies, topology, progress, replicas, catching_up, snapshot }
     }
+}
+
+fn catching_up(server: &Server) -> Option<MemberId> {
+    let cluster = server.node.cluster.as_ref()?;
+    let view = cluster.cached_view();
+    let reported = view.members.iter().filter(|status| status.is_catching_up && !status.is_full);
+    reported.map(|status| status.member.id).find(|id| is_heard(cluster, *id))
 }
 
 fn put_text(reply: &mut Reply<'_>, name: &str, text: Option<&str>) {
@@ -119,7 +129,10 @@ impl Report {
 
     fn write_replica_move(&self, reply: &mut Reply<'_>) {
         let description = match self.replicas {
-            ReplicaState::Settled => return reply.null(),
+            ReplicaState::Settled => match self.catching_up {
+                Some(member) => format!("member {member} is catching up with the log"),
+                None => return reply.null(),
+            },
             ReplicaState::Unplanned => "the leader is checking where they belong".to_owned(),
             ReplicaState::Changing(decision) => decision.to_string(),
         };

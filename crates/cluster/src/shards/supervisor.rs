@@ -24,7 +24,7 @@ use sharding::era_of;
 use sharding::load::LoadWatch;
 use sharding::node_of;
 use sharding::reports::{Lead, Membership, ReplicaReport, Report, Sizes};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -108,16 +108,20 @@ struct Supervisor {
     loads: BTreeMap<u32, LoadWatch>,
     used_bytes: Vec<u64>,
     logged: Arc<RepeatFilter>,
+    /// The shards whose replicas were here at the start, and have not caught up since.
+    starting: BTreeSet<u32>,
 }
 
 /// Runs until the server stops.
 pub(super) async fn run(coordinator: Arc<Coordinator>) {
     let (shards, data_dir) = (Arc::clone(ShardManager::of(&coordinator.server)), coordinator.data_dir.clone());
-    let has_dirs = run_blocking(move || {
+    let listed = run_blocking(move || {
         remove_leftovers(&data_dir);
-        !replica_dirs(&data_dir).is_empty()
+        replica_dirs(&data_dir).into_keys().collect()
     });
-    if !has_dirs.await {
+    let starting: BTreeSet<u32> = listed.await;
+    if starting.is_empty() {
+        coordinator.cluster().set_awaits_replicas(false);
         while shards.map().is_empty() {
             shards.wake.notified().await;
         }
@@ -125,7 +129,8 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) {
     shards.begin_reports();
     let (report, last) = (watch::Sender::default(), (Report::default(), Instant::now()));
     let (senders, sizes, loads, used_bytes, logged) = Default::default();
-    let mut supervisor = Supervisor { coordinator, shards, report, senders, last, sizes, loads, used_bytes, logged };
+    let mut supervisor =
+        Supervisor { coordinator, shards, report, senders, last, sizes, loads, used_bytes, logged, starting };
     let mut scan_due = Instant::now();
     loop {
         if scan_due <= Instant::now() {
@@ -139,11 +144,23 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) {
 }
 
 impl Supervisor {
-    fn scan(&self) {
-        let map = self.shards.map();
-        for (shard, dir) in replica_dirs(&self.coordinator.data_dir) {
+    fn scan(&mut self) {
+        let (map, dirs) = (self.shards.map(), replica_dirs(&self.coordinator.data_dir));
+        self.starting.retain(|shard| {
+            let is_claimed = self.shards.claimed.lock().contains_key(shard);
+            is_claimed || dirs.get(shard).is_some_and(|dir| may_open(&self.coordinator, dir, member_in(dir)))
+        });
+        for (shard, dir) in dirs {
             self.manage(&map, shard, dir);
         }
+    }
+
+    /// Publishes whether a replica has yet to catch up after the start. With a full disk or without a leader, it cannot.
+    fn await_replicas(&mut self, is_full: bool) {
+        let shards = &self.shards;
+        self.starting.retain(|shard| !shards.replica(*shard).is_some_and(|replica| replica.cluster().has_caught_up()));
+        let is_awaited = !is_full && self.starting.iter().any(|shard| !shards.is_down(*shard));
+        self.coordinator.cluster().set_awaits_replicas(is_awaited);
     }
 
     /// Returns the pause until the next turn.
@@ -192,6 +209,7 @@ impl Supervisor {
             }
         }
         report.is_full = servers.iter().any(|server| server.node.journal.is_full());
+        self.await_replicas(report.is_full);
         report.is_stopping = self.shards.is_stopping.load(Ordering::Acquire);
         report.has_trackers = 0 < main.clients.tracking().totals().client_count;
         report.trials = self.shards.trials.report(&map, &servers);
@@ -228,8 +246,7 @@ impl Supervisor {
         }
         let is_due = match &open {
             Some(replica) => replica.is_retired(),
-            // A node that has rejoined under a new number may have been rolled back.
-            None => member.is_some_and(|member| node_of(member) == me) && !dir.join(RETIRED_PATH).exists(),
+            None => may_open(&self.coordinator, &dir, member),
         };
         let reported = member.filter(|_| open.is_none() && !is_deleted);
         let Some(claim) = (is_deleted || is_due).then(|| Claim::new(&self.shards, shard, reported)).flatten() else {
@@ -329,6 +346,12 @@ impl Supervisor {
         }
         reports::accept(&self.coordinator.server, report);
     }
+}
+
+/// Whether the replica in `dir`, which has this number, may take part in its group.
+fn may_open(coordinator: &Coordinator, dir: &Path, member: Option<MemberId>) -> bool {
+    // A node that has rejoined under a new number may have been rolled back.
+    member.is_some_and(|member| node_of(member) == coordinator.cluster().me().0) && !dir.join(RETIRED_PATH).exists()
 }
 
 /// Opens a replica and makes it known. The caller holds its claim. Blocks.

@@ -144,6 +144,7 @@ mod tests {
             silent_ns,
             is_full,
             lacks_blob_files: false,
+            is_catching_up: false,
         };
         let members = vec![
             member(1, Role::Voter, 9, Some(0), false),

@@ -134,6 +134,7 @@ impl Active {
             Input::Proposal => Event::Journaled { end: cluster.gate.begin_proposal(&self.node.journal) },
         };
         self.driver.set_room(self.node.journal.room());
+        self.driver.set_catching_up(self.node.is_catching_up());
         let leader = self.driver.leader();
         match self.driver.step(env::monotonic_ns(), event) {
             // The end of the leadership also ends the reads that wait for its confirmation.

@@ -202,6 +202,8 @@ pub struct Cluster {
     applied_index: AtomicU64,
     commit_index: AtomicU64,
     first_term: AtomicU64,
+    has_caught_up: AtomicBool,
+    awaits_replicas: AtomicBool,
     /// Held by a checkpoint cycle, a merge, or the applier while it loads the live state.
     maintenance: Mutex<()>,
     drafts: Mutex<Drafts>,
@@ -269,6 +271,8 @@ impl Cluster {
             applied_index: AtomicU64::new(0),
             commit_index: AtomicU64::new(0),
             first_term: AtomicU64::new(0),
+            has_caught_up: AtomicBool::new(false),
+            awaits_replicas: AtomicBool::new(false),
             maintenance: Mutex::default(),
             drafts: Mutex::default(),
             drafts_changed: Condvar::new(),

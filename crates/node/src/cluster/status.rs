@@ -6,6 +6,7 @@
 //! only from the leader. The measurement restarts when the leader changes.
 
 use super::{Cluster, ELECTION, Message, View};
+use crate::node::Node;
 use journal::Position;
 use replication::{Driver, MemberId, MemberStatus, Recent, Role};
 use std::ops::RangeInclusive;
@@ -36,6 +37,9 @@ impl StatusPublisher {
     /// To be called after each event.
     pub(super) fn update(&mut self, cluster: &Cluster, driver: &Driver, now_ns: u64) {
         cluster.commit_index.store(driver.commit_index(), Ordering::Release);
+        if !cluster.has_caught_up() && driver.has_caught_up() {
+            cluster.has_caught_up.store(true, Ordering::Release);
+        }
         let leader = driver.leader();
         let is_changed = leader != self.leader;
         if is_changed {
@@ -96,7 +100,31 @@ fn copies(members: &[MemberStatus], me: MemberId, index: Option<u64>) -> usize {
     members.iter().filter(has_it).count()
 }
 
+impl Node {
+    /// Whether this member, or another replica of its node, still lacks log that was committed before the start. With a full disk
+    /// it cannot catch up, so that does not count.
+    pub fn is_catching_up(&self) -> bool {
+        let lacks_log = |cluster: &Cluster| !cluster.has_caught_up() || cluster.awaits_replicas();
+        self.cluster.as_ref().is_some_and(lacks_log) && !self.journal.is_full()
+    }
+}
+
 impl Cluster {
+    /// Whether [`Driver::has_caught_up`] has been true since this member was opened.
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Acquire)
+    }
+
+    /// Whether this node's replicas of other shards have yet to catch up.
+    pub fn awaits_replicas(&self) -> bool {
+        self.awaits_replicas.load(Ordering::Acquire)
+    }
+
+    /// Sets [`Cluster::awaits_replicas`], in shard 0.
+    pub fn set_awaits_replicas(&self, awaits: bool) {
+        self.awaits_replicas.store(awaits, Ordering::Release);
+    }
+
     /// The state of the cluster as last published, at most about one tick ago. Does not wait. `silent_ns` is `None` for
     /// members that this node does not hear from.
     pub fn cached_view(&self) -> Arc<View> {
