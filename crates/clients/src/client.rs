@@ -152,6 +152,8 @@ pub struct Client {
     is_subscriber: AtomicBool,
     /// With `cluster-enabled`, it counts as a client of Redis Cluster.
     follows_slots: AtomicBool,
+    /// It uses TLS.
+    is_secure: AtomicBool,
     /// The client is the server itself.
     is_own: AtomicBool,
     /// Another node serves the client, and closes the connection if it is idle.
@@ -247,6 +249,7 @@ impl Client {
             is_resp3: AtomicBool::new(false),
             is_subscriber: AtomicBool::new(false),
             follows_slots: AtomicBool::new(true),
+            is_secure: AtomicBool::new(false),
             is_own: AtomicBool::new(false),
             is_forwarded: AtomicBool::new(false),
             shard: AtomicU32::new(0),

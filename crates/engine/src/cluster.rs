@@ -45,8 +45,12 @@ pub struct MemberView {
     pub is_storage: bool,
     /// Name or address of its machine. Empty: this node does not know its own address yet.
     pub host: String,
-    /// Its port for clients of the Redis protocol; 0 is none.
+    /// The port that a client of the Redis protocol is told: `plain_port`, unless [`ClusterView::for_client`] has chosen the other.
     pub port: u16,
+    /// Its port for the Redis protocol without TLS; 0 is none.
+    pub plain_port: u16,
+    /// The same with TLS. It is also 0 if the member runs an earlier release.
+    pub tls_port: u16,
     /// Its port for HTTP; 0 is none.
     pub http_port: u16,
     /// Its port for other nodes.
@@ -62,6 +66,11 @@ pub struct MemberView {
 }
 
 impl MemberView {
+    /// The port by which operators know it: `port`, or else the one with TLS.
+    pub fn shown_port(&self) -> u16 {
+        if self.port == 0 { self.tls_port } else { self.port }
+    }
+
     /// Whether this node itself has heard from it in the last 2 seconds. A member can be alive without that.
     pub fn is_heard(&self) -> bool {
         self.silent_ms.is_some_and(|silent_ms| silent_ms < 2000)
@@ -88,6 +97,16 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// The view for a client that uses TLS, or does not. Clients use the same transport for every member.
+    #[must_use]
+    pub fn for_client(mut self, is_secure: bool) -> ClusterView {
+        for member in &mut self.members {
+            // A member of an earlier release may announce its TLS port as the only one.
+            member.port = if is_secure && member.tls_port != 0 { member.tls_port } else { member.plain_port };
+        }
+        self
+    }
+
     /// Whether this node leads.
     pub fn leads(&self) -> bool {
         self.leader == Some(self.me)

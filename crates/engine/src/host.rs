@@ -111,8 +111,8 @@ pub trait Host: UndoMemory + Send + Sync {
     /// Resets the counters that INFO shows (CONFIG RESETSTAT).
     fn reset_statistics(&self, stats: &KeyspaceStats);
 
-    /// Appends INFO's sections to `out`; an empty list means the default ones.
-    fn info(&self, sections: &[&[u8]], stats: &KeyspaceStats, out: &mut Vec<u8>);
+    /// Appends INFO's sections to `out`; an empty list means the default ones. `is_secure` is whether the client uses TLS.
+    fn info(&self, sections: &[&[u8]], stats: &KeyspaceStats, is_secure: bool, out: &mut Vec<u8>);
 
     /// The scripts.
     fn scripts(&self) -> &Arc<Scripts>;

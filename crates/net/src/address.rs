@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! 10.0.0.1:7379 resp=6379 http=8080        IPv6 addresses are in brackets; port 0 means "not served"
+//! 10.0.0.1:7379 resp=0 http=0 tls=6380     with `tls-port`; earlier releases neither write nor read that part
 //! ```
 //! Other nodes parse this format, so new parts may only be added at its end.
 
@@ -15,7 +16,7 @@ use std::str::FromStr;
 pub const PORT_DEFAULT: u16 = 7379;
 
 /// The host of a cluster member, its cluster port and its client ports.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Address {
     /// A name or an IP address. If empty, the node learns it from the first node that joins.
     pub host: String,
@@ -25,6 +26,8 @@ pub struct Address {
     pub resp: u16,
     /// Port for HTTP clients.
     pub http: u16,
+    /// Port for clients of the Redis protocol over TLS.
+    pub tls: u16,
 }
 
 impl Address {
@@ -118,7 +121,8 @@ pub fn joined(host: &str, port: u16) -> String {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} resp={} http={}", joined(&self.host, self.port), self.resp, self.http)
+        write!(f, "{} resp={} http={}", joined(&self.host, self.port), self.resp, self.http)?;
+        if self.tls == 0 { Ok(()) } else { write!(f, " tls={}", self.tls) }
     }
 }
 
@@ -132,11 +136,12 @@ impl FromStr for Address {
             Some(port) => (String::new(), port.parse().map_err(|_| InvalidAddress(text.to_owned()))?),
             None => host_and_port(place)?,
         };
-        let mut address = Address { host, port, resp: 0, http: 0 };
+        let mut address = Address { host, port, ..Address::default() };
         for word in words {
             match word.split_once('=') {
                 Some(("resp", port)) => address.resp = port.parse().unwrap_or(0),
                 Some(("http", port)) => address.http = port.parse().unwrap_or(0),
+                Some(("tls", port)) => address.tls = port.parse().unwrap_or(0),
                 _ => {} // A part that a later release added.
             }
         }
@@ -172,10 +177,10 @@ mod tests {
     #[test]
     fn an_address_reads_back_also_one_of_ipv6_and_one_without_a_host() {
         for host in ["db-1.example", "10.0.0.1", "fd00::1", ""] {
-            let address = Address { host: host.into(), port: 7379, resp: 6379, http: 0 };
+            let address = Address { host: host.into(), port: 7379, resp: 6379, http: 0, tls: 6380 };
             assert_eq!(address.to_string().parse(), Ok(address));
         }
-        assert_eq!("a:1 resp=2 later=3".parse(), Ok(Address { host: "a".into(), port: 1, resp: 2, http: 0 }));
+        assert_eq!("a:1 resp=2 later=3".parse(), Ok(Address { host: "a".into(), port: 1, resp: 2, http: 0, tls: 0 }));
     }
 
     #[test]

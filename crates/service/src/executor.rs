@@ -289,17 +289,19 @@ impl Executor {
         executor
     }
 
-    /// Notes the client's address and whether it uses TLS, for the conditions of policies.
+    /// Notes the client's address and whether it uses TLS, for the conditions of policies and the ports in replies.
     pub(crate) fn note_peer(
         &mut self,
         port: config::Port,
         forwarded: Option<&crate::forwarding::client::ForwardedClient>,
     ) {
         if let Some(forwarded) = forwarded {
-            return forwarded.describe_peer(&mut self.session);
+            forwarded.describe_peer(&mut self.session);
+        } else {
+            self.session.address = Some(self.client.address().into());
+            self.session.is_secure = port.is_tls();
         }
-        self.session.address = Some(self.client.address().into());
-        self.session.is_secure = port.is_tls();
+        self.client.set_secure(self.session.is_secure);
     }
 
     /// An executor with the user and database of `session` that does not depend on that session's connection: it can

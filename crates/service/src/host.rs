@@ -221,8 +221,8 @@ impl Host for Server {
         self.process.users.reset_counts();
     }
 
-    fn info(&self, sections: &[&[u8]], figures: &KeyspaceStats, out: &mut Vec<u8>) {
-        info::write(self, sections, figures, out);
+    fn info(&self, sections: &[&[u8]], figures: &KeyspaceStats, is_secure: bool, out: &mut Vec<u8>) {
+        info::write(self, sections, figures, is_secure, out);
     }
 
     fn clients(&self) -> &dyn Clients {
@@ -515,7 +515,7 @@ mod tests {
 
     fn info(host: &Server, section: &str) -> String {
         let mut out = Vec::new();
-        host.info(&[section.as_bytes()], &host.node.keyspace.stats(host.node.moment().now), &mut out);
+        host.info(&[section.as_bytes()], &host.node.keyspace.stats(host.node.moment().now), false, &mut out);
         String::from_utf8(out).expect("INFO is text")
     }
 

@@ -32,9 +32,19 @@ fn put_delivery(out: &mut Vec<u8>, protocol: Protocol, delivery: &Delivery<'_>) 
     reply.bulk(message);
 }
 
+impl Client {
+    /// Sets whether it uses TLS. See [`Delivery::is_secure`].
+    pub fn set_secure(&self, is_secure: bool) {
+        self.is_secure.store(is_secure, Ordering::Relaxed);
+    }
+}
+
 impl Receiver for Client {
     fn receive(&self, delivery: &Delivery<'_>) {
-        let Delivery { revealed, master, .. } = *delivery;
+        let Delivery { revealed, master, is_secure, .. } = *delivery;
+        if is_secure.is_some_and(|is_secure| is_secure != self.is_secure.load(Ordering::Relaxed)) {
+            return;
+        }
         // A forwarded connection keeps the number that its first node has given it.
         if master.is_some_and(|master| master != self.id / IDS_PER_MEMBER) && self.follows_slots.load(Ordering::Relaxed)
         {

@@ -52,13 +52,15 @@ fn member_view(member: &Member, seen: &[MemberStatus]) -> MemberView {
     let status = seen.iter().find(|status| status.member.id == member.id);
     let silent_ns = status.and_then(|status| status.silent_ns);
     // Later releases only add to the end of an address.
-    let address: Address = member.address.parse().unwrap_or(Address { host: String::new(), port: 0, resp: 0, http: 0 });
+    let address: Address = member.address.parse().unwrap_or_default();
     MemberView {
         id: member.id.0,
         votes: member.role == Role::Voter,
         is_storage: member.role == Role::Storage,
         host: address.host,
         port: address.resp,
+        plain_port: address.resp,
+        tls_port: address.tls,
         http_port: address.http,
         cluster_port: address.port,
         state: state(silent_ns.map(Duration::from_nanos)),
@@ -139,6 +141,8 @@ mod tests {
             is_storage: false,
             host,
             port: 0,
+            plain_port: 0,
+            tls_port: 0,
             http_port: 0,
             cluster_port: 0,
             state,

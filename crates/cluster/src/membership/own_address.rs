@@ -7,7 +7,7 @@
 //! the recorded host, unless it is an IP address that no longer reaches this process; the host that other members connect to.
 
 use super::discovery::{self, Answers, Status};
-use super::startup::announced_port;
+use super::startup::announced_ports;
 use crate::member::coordinator::Coordinator;
 use crate::member::copy::{self, ACCEPTED, REFUSED, read_text, write_text};
 use config::SettingId;
@@ -58,13 +58,19 @@ pub(crate) async fn maintain(coordinator: Arc<Coordinator>) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             // A container may learn its mapped port only after it has started.
-            coordinator.identity.address.lock().resp = announced_port(&coordinator.server.settings);
+            refresh_ports(&coordinator);
             if let Ok(Err(error)) = tokio::time::timeout(ANNOUNCE_TIME_MAX, announce(&coordinator, cluster)).await {
                 tracing::debug!(%error, "cannot announce this node's address to the cluster");
             }
         }
     };
     tokio::join!(search, announce);
+}
+
+fn refresh_ports(coordinator: &Coordinator) {
+    let ports = announced_ports(&coordinator.server.settings);
+    let mut own = coordinator.identity.address.lock();
+    (own.resp, own.tls) = ports;
 }
 
 /// Logs the entries of `cluster-peers` that are members of another cluster, as after a restore on more than one node.

@@ -405,14 +405,15 @@ fn own_address(settings: &Settings, seeds: &Seeds, recorded: Option<&Address>) -
         named if !named.is_empty() => named,
         _ => listed.map(|listed| listed.host).or(bound.map(|bound| bound.to_string())).unwrap_or_default(),
     };
-    Address { host, port, resp: announced_port(settings), http: settings.number(SettingId::of("http-port")) as u16 }
+    let (resp, tls) = announced_ports(settings);
+    Address { host, port, resp, http: settings.number(SettingId::of("http-port")) as u16, tls }
 }
 
-/// The port at which clients of the Redis protocol are told to reach this node.
-pub(super) fn announced_port(settings: &Settings) -> u16 {
-    match settings.number(const { SettingId::of("cluster-announce-port") }) {
-        0 => settings.port(),
-        port => port as u16,
+/// The ports at which clients of the Redis protocol are told to reach this node, without and with TLS.
+pub(super) fn announced_ports(settings: &Settings) -> (u16, u16) {
+    match settings.number(const { SettingId::of("cluster-announce-port") }) as u16 {
+        0 => (settings.port(), settings.tls_port()),
+        port => (port, if settings.tls_port() == 0 { 0 } else { port }),
     }
 }
 

@@ -179,7 +179,7 @@ fn time(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn info(call: &mut Call<'_>) -> Result<Flow, Error> {
     let sections: Vec<&[u8]> = call.args.skip(1).iter().collect();
     let mut text = Vec::new();
-    call.host.info(&sections, &call.tx.stats(), &mut text);
+    call.host.info(&sections, &call.tx.stats(), call.session.is_secure, &mut text);
     call.reply.verbatim(*b"txt", &text);
     Ok(Flow::Done)
 }

@@ -270,10 +270,10 @@ pub(super) fn view(call: &Call<'_>) -> Result<ClusterView, Error> {
     known(call).ok_or(DISABLED)
 }
 
-/// The cluster; `None` on a single node. If this node does not know its own address, the address that the client connected
-/// to is shown.
+/// The cluster, with the ports of the client's transport; `None` on a single node. If this node does not know its own address, the
+/// address that the client connected to is shown.
 pub(super) fn known(call: &Call<'_>) -> Option<ClusterView> {
-    let mut view = call.host.cluster()?;
+    let mut view = call.host.cluster()?.for_client(call.session.is_secure);
     let me = view.me;
     if let Some(member) = view.members.iter_mut().find(|member| member.id == me && member.host.is_empty())
         && let Some(client) = call.host.clients().view(call.session.id)
@@ -380,7 +380,7 @@ fn members(call: &mut Call<'_>) -> Result<Flow, Error> {
         reply.bulk(b"host");
         reply.bulk(member.host.as_bytes());
         for (name, port) in
-            [("port", member.port), ("http-port", member.http_port), ("cluster-port", member.cluster_port)]
+            [("port", member.shown_port()), ("http-port", member.http_port), ("cluster-port", member.cluster_port)]
         {
             reply.bulk(name.as_bytes());
             reply.integer(i64::from(port));

@@ -72,7 +72,7 @@ fn health(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let (has_details, has_members) = (may(call, &["INFO"]), may(call, &["CLUSTER", "MEMBERS"]));
     let worst = findings.iter().map(|finding| finding.severity).max().filter(|worst| Severity::Notice < *worst);
-    let cluster = call.host.cluster();
+    let cluster = call.host.cluster().map(|view| view.for_client(call.session.is_secure));
     let reply = &mut call.reply;
     reply.map(4);
     put_text(reply, "status", Some(worst.map_or("ok", Severity::name)));
@@ -126,7 +126,7 @@ fn put_members(reply: &mut Reply<'_>, cluster: &ClusterView) {
         put_text(reply, "role", Some(cluster.role_of(member)));
         put_text(reply, "state", Some(member.state.name()));
         put_text(reply, "host", Some(&member.host));
-        put_number(reply, "port", Some(member.port.into()));
+        put_number(reply, "port", Some(member.shown_port().into()));
     }
 }
 

@@ -157,7 +157,7 @@ impl Topology {
         rows
     }
 
-    /// A node in CLUSTER SHARDS.
+    /// A node in CLUSTER SHARDS. As in Valkey, it has both ports, whichever the client uses.
     fn write_node(&self, reply: &mut Reply<'_>, member: &MemberView) {
         let is_master = self.is_master(member.id);
         let is_readable = self.ranges.iter().any(|range| range.is_readable_on(member.id) == Some(true));
@@ -166,11 +166,16 @@ impl Topology {
             _ if !is_master && !is_readable => b"loading",
             _ => b"online",
         };
-        reply.map(7);
+        let has_tls = member.tls_port != 0;
+        let plain = (member.plain_port != 0 || !has_tls).then_some(("port", member.plain_port));
+        let ports = [plain, has_tls.then_some(("tls-port", member.tls_port))];
+        reply.map(6 + ports.iter().flatten().count());
         reply.bulk(b"id");
         reply.bulk(self.view.name_of(member.id).as_bytes());
-        reply.bulk(b"port");
-        reply.integer(i64::from(member.port));
+        for (name, port) in ports.into_iter().flatten() {
+            reply.bulk(name.as_bytes());
+            reply.integer(port.into());
+        }
         for name in [b"ip".as_slice(), b"endpoint"] {
             reply.bulk(name);
             reply.bulk(member.host.as_bytes());

@@ -65,7 +65,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         kind: Kind::Integer { min: 0, max: PORT_MAX },
         default: "0",
         reload: Live,
-        summary: "Port that Redis Cluster and Sentinel clients are told for this node, if a container maps `port` to another one; 0 announces `port`",
+        summary: "Port that Redis Cluster and Sentinel clients are told for this node, if a container maps its port to another one; 0 announces `tls-port` to TLS clients, and `port` to others",
         ..CLUSTER
     },
     Setting {

@@ -55,6 +55,8 @@ pub struct Delivery<'d> {
     pub revealed: Position,
     /// For a keyspace event, the master of its key. Cluster clients that have connected to another node do not receive it.
     pub master: Option<u64>,
+    /// For a message that names a port: whether it is for the clients with TLS, or for those without.
+    pub is_secure: Option<bool>,
 }
 
 /// A connection that can receive messages.
@@ -301,13 +303,27 @@ impl Channels {
     /// Delivers a message to all its subscribers. Costs as much as [`Channels::receiver_count`], and what the receivers
     /// do.
     pub fn publish(&self, kind: ChannelKind, channel: &[u8], message: &[u8], revealed: Position) {
-        self.deliver(Delivery { kind, pattern: b"", channel, message, revealed, master: None });
+        self.deliver(Delivery { kind, pattern: b"", channel, message, revealed, master: None, is_secure: None });
     }
 
     /// Delivers a committed keyspace event. See [`Delivery::master`].
     pub fn publish_event(&self, master: u64, channel: &[u8], message: &[u8]) {
         let (kind, revealed) = (ChannelKind::Channel, Position::ZERO);
-        self.deliver(Delivery { kind, pattern: b"", channel, message, revealed, master: Some(master) });
+        self.deliver(Delivery {
+            kind,
+            pattern: b"",
+            channel,
+            message,
+            revealed,
+            master: Some(master),
+            is_secure: None,
+        });
+    }
+
+    /// Delivers a message only to the subscribers with TLS, or only to those without.
+    pub fn publish_to_transport(&self, is_secure: bool, channel: &[u8], message: &[u8]) {
+        let (kind, revealed, is_secure) = (ChannelKind::Channel, Position::ZERO, Some(is_secure));
+        self.deliver(Delivery { kind, pattern: b"", channel, message, revealed, master: None, is_secure });
     }
 
     fn deliver(&self, direct: Delivery<'_>) {

@@ -61,7 +61,7 @@ pub(super) fn check_view(server: &Server, report: &mut Report) {
             ""
         };
         let problem = report.add(Code::MemberDown, Some(member.id), format!("Node {} {state}.{risk}", member.id));
-        problem.detail = Some(joined(&member.host, member.port));
+        problem.detail = Some(joined(&member.host, member.shown_port()));
         if has_other_secret(member) {
             problem.advice = SECRET_DIFFERS;
         } else if !has_quorum && reachable_voter_count(&view) <= view.voter_count() / 2 {

@@ -11,10 +11,16 @@ use super::{Executor, Origin};
 use crate::readiness;
 use base::slot::slot_of;
 use engine::Flags;
+use engine::cluster::ClusterView;
 use engine::run::Resolved;
 use wire::args::Args;
 
 impl Executor {
+    /// The cluster, with the ports at which this client can reach the members.
+    pub(super) fn cluster_view(&self) -> Option<ClusterView> {
+        Some(self.server.host().cluster()?.for_client(self.session.is_secure))
+    }
+
     /// The reply that sends the client to the leader. `None` if the client must be passed on instead.
     pub(super) fn redirect(&self, resolved: &Resolved, args: &Args<'_>) -> Option<engine::Error> {
         if self.origin != Origin::Resp {
@@ -30,7 +36,7 @@ impl Executor {
         if moved.is_none() && !(self.session.redirects && is_data) {
             return None;
         }
-        let view = self.server.host().cluster()?;
+        let view = self.cluster_view()?;
         let leader = view.leading().filter(|leader| leader.port != 0)?;
         let (host, port) = (&leader.host, leader.port);
         Some(match moved {

@@ -499,7 +499,7 @@ impl Dispatcher<'_> {
         if shards.server_of(shard).is_some_and(|server| !server.must_forward() || self.executor.session.readonly) {
             return None;
         }
-        let (leader, view) = (self.executor.server.router().leader_of(shard)?, self.executor.server.host().cluster()?);
+        let (leader, view) = (self.executor.server.router().leader_of(shard)?, self.executor.cluster_view()?);
         let leader = view.member(leader).filter(|leader| leader.port != 0 && leader.id != view.me)?;
         Some(engine::refuse!("MOVED {slot} {}:{}", leader.host, leader.port))
     }

@@ -69,11 +69,13 @@ struct InfoContext<'h> {
     host: &'h Server,
     figures: &'h KeyspaceStats,
     totals: Totals,
+    /// The client uses TLS.
+    is_secure: bool,
 }
 
 /// Appends the requested sections.
-pub fn write(host: &Server, asked: &[&[u8]], figures: &KeyspaceStats, out: &mut Vec<u8>) {
-    let ctx = InfoContext { host, figures, totals: host.statistics.since_reset() };
+pub fn write(host: &Server, asked: &[&[u8]], figures: &KeyspaceStats, is_secure: bool, out: &mut Vec<u8>) {
+    let ctx = InfoContext { host, figures, totals: host.statistics.since_reset(), is_secure };
     let mut text = String::new();
     for section in SECTIONS.iter().filter(|section| section.is_wanted(asked)) {
         if !text.is_empty() {
@@ -380,7 +382,7 @@ fn stats(ctx: &InfoContext<'_>, out: &mut String) {
 fn replication(ctx: &InfoContext<'_>, out: &mut String) {
     let (main, operations) = (ctx.host.main(), ctx.host.try_hooks().map(|hooks| &hooks.operations));
     let node_id = u128::from_be_bytes(main.node.manifest.node_id);
-    let view = ctx.host.cluster();
+    let view = ctx.host.cluster().map(|view| view.for_client(ctx.is_secure));
     let link = operations.map(|operations| operations.link_info(main)).unwrap_or_default();
     match &view {
         _ if link.position.is_some() => out.push_str(&link.role_fields),

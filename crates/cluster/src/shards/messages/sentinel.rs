@@ -4,15 +4,16 @@
 
 use config::SettingId;
 use engine::messages::channels::ChannelKind;
-use journal::Position;
 use placement::NodeId;
 use service::Server;
 
 const CHANNEL: &[u8] = b"+switch-master";
+/// Whether a client uses TLS.
+const TRANSPORTS: [bool; 2] = [false, true];
 
-/// The last known leader, with its host and port.
+/// The last known leader, with its host and port for each transport.
 #[derive(Default)]
-pub(in crate::shards) struct Master(Option<(NodeId, String)>);
+pub(in crate::shards) struct Master(Option<(NodeId, [String; 2])>);
 
 impl Master {
     /// Publishes `+switch-master` on this node if another member leads by now.
@@ -22,20 +23,20 @@ impl Master {
             return;
         };
         let Some(view) = server.host().cluster() else { return };
-        let Some(address) = view.member(leader).map(|member| format!("{} {}", member.host, member.port)) else {
-            return;
+        let address_for = |is_secure| {
+            let view = view.clone().for_client(is_secure);
+            view.member(leader).map(|member| format!("{} {}", member.host, member.port))
         };
-        let Some((_, former)) = self.0.replace((leader, address.clone())) else { return };
+        let [Some(plain), Some(secure)] = TRANSPORTS.map(address_for) else { return };
+        let addresses = [plain, secure];
+        let Some((_, formers)) = self.0.replace((leader, addresses.clone())) else { return };
         let channels = server.clients.channels();
         // An application that subscribes to all channels does not expect this one.
         if channels.subscribers_of(ChannelKind::Channel, CHANNEL) != 0 {
             for name in server.settings.text(const { SettingId::of("sentinel-master-names") }).split_whitespace() {
-                channels.publish(
-                    ChannelKind::Channel,
-                    CHANNEL,
-                    format!("{name} {former} {address}").as_bytes(),
-                    Position::ZERO,
-                );
+                for ((is_secure, former), address) in TRANSPORTS.into_iter().zip(&formers).zip(&addresses) {
+                    channels.publish_to_transport(is_secure, CHANNEL, format!("{name} {former} {address}").as_bytes());
+                }
             }
         }
     }

@@ -163,7 +163,7 @@ impl Host for TestHost {
 
     fn reset_statistics(&self, _figures: &KeyspaceStats) {}
 
-    fn info(&self, sections: &[&[u8]], _figures: &KeyspaceStats, out: &mut Vec<u8>) {
+    fn info(&self, sections: &[&[u8]], _figures: &KeyspaceStats, _is_secure: bool, out: &mut Vec<u8>) {
         for section in sections {
             out.extend_from_slice(b"# ");
             out.extend_from_slice(section);

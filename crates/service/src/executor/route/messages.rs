@@ -165,7 +165,7 @@ impl Dispatcher<'_> {
     /// The MOVED error for such a command on another node.
     fn moved_to_master(&self, resolved: &Resolved, args: &Args<'_>) -> Option<Error> {
         let slot = self.is_master_bound(resolved).then(|| slot_of(args.at(1)))?;
-        let (master, view) = (self.executor.server.other_master(slot)?, self.executor.server.host().cluster()?);
+        let (master, view) = (self.executor.server.other_master(slot)?, self.executor.cluster_view()?);
         view.member(master).map(|master| engine::refuse!("MOVED {slot} {}:{}", master.host, master.port))
     }
 

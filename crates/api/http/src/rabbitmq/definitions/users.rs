@@ -117,7 +117,7 @@ pub fn store(ctx: &mut Context<'_>) -> Json {
             return "all members".to_owned();
         }
         warnings.push("users are not replicated until `larder cluster upgrade`".to_owned());
-        let address = cluster.member(cluster.me).map(|member| format!(" ({}:{})", member.host, member.port));
+        let address = cluster.member(cluster.me).map(|member| format!(" ({}:{})", member.host, member.shown_port()));
         format!("member {}{}", cluster.me, address.unwrap_or_default())
     });
     if server.host().users().default_is_open() {
