@@ -6,12 +6,22 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from tests.harness import Http, Server, run_larder, wait_until
+from tests.harness import Http, Server, StartServer, run_larder, wait_until
 from tests.harness.placement import body_of, request
+from tests.harness.s3_server import KEY, SECRET, S3Server
 
 # Larger than the blobs that are stored in the journal.
 BLOB_BYTES = 70_000
 EVERY_SECOND = ("--backup-schedule", "'* * * * * *'")
+
+
+def start_bucket(start_server: StartServer) -> tuple[str, dict[str, str]]:
+    """Returns the URL of a new bucket, and the environment in which it can be used."""
+    vault = start_server(kind=S3Server)
+    assert isinstance(vault, S3Server)
+    vault.client().create_bucket(Bucket="vault")
+    env = {"AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{vault.s3_port}", "AWS_PROXY_URL": "", "AWS_SESSION_TOKEN": ""}
+    return "s3://vault", env | {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
 
 
 def server_time(server: Server) -> datetime:

@@ -7,7 +7,6 @@ import pytest
 
 from tests.harness import run_larder, wait_until
 from tests.harness.files import contents, find
-from tests.harness.s3_server import KEY, SECRET, S3Server
 from tests.harness.shards import detach, shards_of
 from tests.operations.backups import DATA_CORRUPT, SMALL, VALUE, backups_in, restore, take_backup, write_keys
 from tests.operations.recovery import (
@@ -15,6 +14,7 @@ from tests.operations.recovery import (
     Target,
     mark,
     restored,
+    start_bucket,
     wait_for_base,
     wait_for_full_retention,
     wait_until_archived,
@@ -500,14 +500,6 @@ def test_snapshots_of_a_cluster_with_the_same_terms_and_indexes_are_not_mixed(st
             push(node, "twin 1")
         assert node.stop() == 0
     assert writes_in(target, *LATEST) == SEPARATE[1]
-
-
-def start_bucket(start_server):
-    """Returns the URL of a new bucket, and the environment in which it can be used."""
-    vault = start_server(kind=S3Server)
-    vault.client().create_bucket(Bucket="vault")
-    env = {"AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{vault.s3_port}", "AWS_PROXY_URL": "", "AWS_SESSION_TOKEN": ""}
-    return "s3://vault", env | {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
 
 
 def run_as_snapshot(node, target, work):

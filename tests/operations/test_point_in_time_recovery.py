@@ -237,12 +237,15 @@ def test_latest_without_an_archive_is_incomplete(server, target, tmp_path):
     assert "no archive continues" in result.stdout
 
 
-def run_another_server(start_server, target):
-    """Runs an empty server with the same archive directory, and writes one key."""
+def run_another_server(start_server, target, has_backup=False):
+    """Runs an empty server with the same archive directory, and writes one key. With `has_backup`, a backup has that key."""
     newest = backups_in(target)[-1].name
     wait_until(lambda: newest < datetime.now(UTC).strftime("%Y-%m-%dT%H-%M-%SZ"), "the next second")
     other = start_server(SMALL, "--archive", target)
     write_keys(other, "other", 1)
+    if has_backup:
+        wait_until(lambda: backups_in(target)[-1].name != newest, "the first backup is complete")
+        take_backup(other, target)
     assert other.stop() == 0
     assert "has the history of another server" in other.log()
 
@@ -273,7 +276,7 @@ def test_the_histories_of_several_servers_are_always_listed(server, start_server
     archive = wait_for_archive(target)
     until = (archive / "UNTIL").read_text()
     wait_until(lambda: until < datetime.now(UTC).strftime("%Y-%m-%dT%H-%M-%SZ"), "the next second")
-    run_another_server(start_server, target)
+    run_another_server(start_server, target, has_backup=True)
     for flags in ((), LATEST, ("--until", until)):
         result = restore(target, tmp_path / "restored", *flags)
         assert result.returncode == 0

@@ -35,6 +35,7 @@
 //! | `rounds`         | counts the requests for a scrub or a compaction                       |
 //! | [`writers`]      | the threads that write uploads                                        |
 //! | [`split`]        | splits a new shard off this one                                       |
+//! | [`stored_keys`]  | tells whether a directory that is not in use has any data             |
 //! | [`stored_share`] | reads a shard's share from a directory that is not in use             |
 //! | [`disk_reserve`] | space and inodes that are held back for freeing more                  |
 //! | `disk_watch`     | finds out whether the data directory can be written                   |
@@ -79,6 +80,7 @@ pub mod scrub;
 mod scrub_quarantine;
 pub mod split;
 pub mod staged;
+pub mod stored_keys;
 pub mod stored_share;
 mod sweep;
 mod timer;

@@ -129,7 +129,7 @@ impl Source {
     }
 
     /// The ID of the history that it belongs to.
-    fn server(&self) -> Option<u128> {
+    pub(super) fn server(&self) -> Option<u128> {
         let members = fs::read(self.dir.join(replication::MEMBERS_PATH)).ok();
         let members = members.and_then(|bytes| replication::Members::decode(&bytes).ok());
         self.stream.or(members.map(|members| u128::from_be_bytes(members.cluster.0))).or(self.node)
@@ -290,6 +290,7 @@ impl<'c> Plan<'c> {
 }
 
 /// The content of a directory with backups.
+#[derive(Clone)]
 pub struct Inventory {
     dir: PathBuf,
     /// The backups, oldest first.
@@ -430,32 +431,20 @@ impl Inventory {
         )))
     }
 
-    /// The notice that the directory has the histories of several servers. It marks the server of `restored`.
-    pub fn servers_notice(&self, restored: Option<&Source>) -> Option<String> {
-        let nodes: BTreeSet<u128> = self.backups.iter().chain(&self.archives).filter_map(Source::server).collect();
-        let line = |node: &u128| {
-            let mark = if restored.is_some_and(|base| base.server() == Some(*node)) { " (restored)" } else { "" };
-            let times =
-                describe_ranges(self.ranges_from(self.backups.iter().filter(|base| base.server() == Some(*node))));
-            format!("\n  server {node:032x}{mark}: {times}")
-        };
-        (1 < nodes.len()).then(|| {
-            format!(
-                "{} has the histories of several servers. To choose one, name its backup, or give its ID to \
-                 --history:{}",
-                self.dir.display(),
-                nodes.iter().map(line).collect::<String>()
-            )
-        })
+    /// The history of each backup and archive.
+    pub(super) fn servers(&self) -> impl Iterator<Item = u128> {
+        self.backups.iter().chain(&self.archives).filter_map(Source::server)
+    }
+
+    /// The archive that continues `base`.
+    pub(super) fn archive_after(&self, base: &Source) -> Option<&Source> {
+        archive_of(&self.archives, base)
     }
 
     /// The first and the last second that each backup can recover.
     pub fn ranges(&self) -> Vec<(i64, i64)> {
-        self.ranges_from(self.backups.iter())
-    }
-
-    fn ranges_from<'c>(&'c self, backups: impl Iterator<Item = &'c Source>) -> Vec<(i64, i64)> {
-        backups.filter_map(|base| Some((base.taken?, self.plan_from(base)?.until.max(base.taken?)))).collect()
+        let range = |base: &Source| Some((base.taken?, self.plan_from(base)?.until.max(base.taken?)));
+        self.backups.iter().filter_map(range).collect()
     }
 }
 

@@ -18,6 +18,7 @@
 //! | `storage.rs`, `s3/`, `staging.rs` | a directory or a bucket as the target |
 //! | `file_list.rs`, `checksum.rs` | the lengths and checksums of the files |
 //! | `inventory.rs` | finds backups and archives, and the times that they can recover |
+//! | `histories.rs` | compares the histories of several servers in one place |
 //! | `continuity.rs` | leaves out those that have the writes of a snapshot |
 //! | `restore.rs` | `larder restore` |
 //! | `destination.rs` | the data directory that a restore fills, or removes if it fails |
@@ -39,6 +40,7 @@ mod continuity;
 mod destination;
 pub mod error;
 pub mod file_list;
+pub mod histories;
 pub mod inventory;
 pub mod log;
 pub mod origin;

@@ -148,35 +148,20 @@ pub fn separate_copy(settings: &Settings) {
     }
 }
 
-/// The notices that `backups`, which are all in `storage`, are not of one history.
-pub(super) fn notices(storage: &Storage, backups: &[Backup]) -> Result<Vec<String>, Error> {
-    let (root, mut notices) = (storage.root().display(), Vec::new());
+/// The notice that several copies of one data directory have written `backups`, which are all in `storage`.
+pub(super) fn notice(storage: &Storage, backups: &[Backup]) -> Result<Option<String>, Error> {
+    let root = storage.root().display();
     let mut forked = Vec::new();
     for backup in backups {
         if storage.exists(&format!("{}/{FORKED_PATH}", backup.name))? {
             forked.push(backup.name.as_str());
         }
     }
-    if !forked.is_empty() {
-        notices.push(format!(
+    Ok((!forked.is_empty()).then(|| {
+        format!(
             "{root} has the histories of several copies of one data directory. To choose one, name its backup. These were \
              written next to the backups of another copy: {}",
             forked.join(", ")
-        ));
-    }
-    // In a directory, the inventory lists the servers.
-    let streams: BTreeSet<u128> = backups.iter().filter_map(|backup| Some(backup.head?.stream)).collect();
-    if matches!(storage, Storage::Bucket(_)) && 1 < streams.len() {
-        let line = |stream: &u128| {
-            let own = backups.iter().filter(|backup| backup.head.is_some_and(|head| head.stream == *stream));
-            let names: Vec<&str> = own.map(|backup| backup.name.as_str()).collect();
-            format!("\n  server {stream:032x}: {}", names.join(", "))
-        };
-        notices.push(format!(
-            "{root} has the histories of several servers. To choose one, name its backup, or give its ID to \
-             --history:{}",
-            streams.iter().map(line).collect::<String>()
-        ));
-    }
-    Ok(notices)
+        )
+    }))
 }

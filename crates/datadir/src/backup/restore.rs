@@ -16,6 +16,7 @@ use super::checksum::{Checksum, Extent};
 use super::destination::Destination;
 use super::error::{At, Error};
 use super::file_list::{FileList, LABEL_PATH, LIST_PATH, NOTES};
+use super::histories::Histories;
 use super::inventory::{self, Inventory, Plan, Segment, Source, entries_of};
 use super::log::{self, POSITION_PATH, markers};
 use super::storage::Storage;
@@ -39,8 +40,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A data directory that was restored.
-#[derive(Debug, Default)]
+/// A data directory that was restored. Dropping it undoes the restore, unless its `destination` is kept.
+#[derive(Default)]
 pub struct Restored {
     /// The state that it has, to complete "Restored the directory …".
     pub state: String,
@@ -53,6 +54,11 @@ pub struct Restored {
     pub lost_blobs: Vec<String>,
     /// Why later writes may be missing.
     pub gaps: Vec<String>,
+    /// The history that was chosen. `None` for a named backup.
+    pub history: Option<u128>,
+    /// Why that may be the wrong one.
+    pub warning: Option<String>,
+    pub destination: Option<Destination>,
 }
 
 impl Restored {
@@ -82,8 +88,13 @@ pub fn restore(
             (Storage::Dir(_), Some(until)) => recover(&storage, until, history, data_dir),
             (Storage::Dir(_), None) => restore_backup(source, history, data_dir),
         }?;
-        if let Err(error) = note_other_histories(&storage, until, history, &mut restored) {
-            restored.notices.push(format!("the other backups cannot be read: {error}"));
+        match note_other_histories(&storage, until, history, data_dir, &mut restored) {
+            Ok(()) => {}
+            Err(refused @ Error::Refused(_)) => return Err(refused),
+            Err(error) => restored.notices.push(format!("the other backups cannot be read: {error}")),
+        }
+        if let Some(destination) = restored.destination.take() {
+            destination.keep();
         }
         Ok(restored)
     });
@@ -116,6 +127,9 @@ pub fn restore(
     for notice in &restored.notices {
         eprintln!("larder: notice: {notice}");
     }
+    if let Some(warning) = &restored.warning {
+        eprintln!("larder: warning: {warning}");
+    }
     match written {
         Ok(()) if restored.lost_blobs.is_empty() && restored.gaps.is_empty() => Exit::Success,
         Ok(()) => Exit::Incomplete,
@@ -124,10 +138,14 @@ pub fn restore(
 }
 
 /// Notes that `storage` has the backups of several histories, or that other disks may have a part of this one.
+///
+/// # Errors
+/// `Refused`: the result is empty, and the operator must choose a history.
 fn note_other_histories(
     storage: &Storage,
     until: Option<Until>,
     history: Option<u128>,
+    data_dir: &Path,
     restored: &mut Restored,
 ) -> Result<(), Error> {
     let mut backups = log::Backup::all(storage)?;
@@ -139,7 +157,12 @@ fn note_other_histories(
         // The archive has every write up to a time that it can recover.
         Some(Until::Millisecond(_)) => {}
     }
-    restored.notices.extend(origin::notices(storage, &backups)?);
+    restored.notices.extend(origin::notice(storage, &backups)?);
+    if let Some(chosen) = restored.history.filter(|_| history.is_none()) {
+        let histories = Histories::read(storage)?;
+        restored.notices.extend(histories.notice(Some(chosen)));
+        restored.warning = histories.check_choice(chosen, data_dir)?;
+    }
     Ok(())
 }
 
@@ -163,6 +186,7 @@ fn restore_from_bucket(
         return inventory.recover(until, data_dir)?.ok_or_else(|| inventory.refusal(until, Vec::new()));
     }
     let mut restored = log::restore::restore_alone(storage, &newest.name, data_dir)?;
+    restored.history = newest.head.map(|head| head.stream);
     restored.notices.extend(inventory.reach_beyond(newest).map(|until| newer_notice(until, storage.root())));
     Ok(restored)
 }
@@ -181,7 +205,7 @@ fn restore_backup(source: &Path, history: Option<u128>, data_dir: &Path) -> Resu
     let inventory = Inventory::read(source)?.only(history);
     let newest = inventory.backups.last().ok_or_else(|| no_backup(source, history))?;
     let mut restored = restore_named(&newest.dir, data_dir)?;
-    restored.notices.extend(inventory.servers_notice(Some(newest)));
+    restored.history = newest.server();
     Ok(restored)
 }
 
@@ -241,7 +265,7 @@ fn recover(storage: &Storage, until: Until, history: Option<u128>, data_dir: &Pa
     if until == Until::Latest && plan.later.iter().all(|archive| archive.segments.is_empty()) {
         restored.gaps.push(format!("no archive continues {}, so later writes are missing", plan.base.dir.display()));
     }
-    restored.notices.extend(inventory.servers_notice(Some(plan.base)));
+    restored.history = plan.base.server();
     Ok(restored)
 }
 
@@ -458,7 +482,7 @@ pub(super) fn finish(
     restored.lost_blobs.extend(content.lost_blobs);
     restored.gaps.extend(content.torn.map(|torn| format!("{}: {torn}", source.display())));
     restored.notices.extend(content.orphans);
-    destination.keep();
+    restored.destination = Some(destination);
     Ok(restored)
 }
 

@@ -9,6 +9,7 @@ use super::s3::retry::Observer;
 use crate::files::link_or_copy;
 use config::Settings;
 use env::{Entropy, RealDisk, RealEntropy};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -79,6 +80,26 @@ impl Storage {
         };
         names.sort();
         Ok(names)
+    }
+
+    /// The length of each file below `dir`, by its path in there.
+    pub(super) fn sizes(&self, dir: &str) -> Result<BTreeMap<String, u64>, Error> {
+        if let Storage::Bucket(bucket) = self {
+            let objects = bucket.objects(dir).at(&self.locate(dir))?;
+            return Ok(objects.into_iter().map(|(path, object)| (path, object.size)).collect());
+        }
+        let mut sizes = BTreeMap::new();
+        for name in self.list(dir)? {
+            let path = format!("{dir}/{name}");
+            // A server may remove files meanwhile.
+            let Ok(metadata) = fs::metadata(self.locate(&path)) else { continue };
+            if metadata.is_dir() {
+                sizes.extend(self.sizes(&path)?.into_iter().map(|(inner, bytes)| (format!("{name}/{inner}"), bytes)));
+            } else {
+                sizes.insert(name, metadata.len());
+            }
+        }
+        Ok(sizes)
     }
 
     /// Whether a file exists.

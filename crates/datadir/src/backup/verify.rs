@@ -6,6 +6,7 @@
 use super::blob_archive::lost_notice;
 use super::error::{At, Error};
 use super::file_list::{FileList, LIST_PATH};
+use super::histories::Histories;
 use super::inventory::{self, Inventory, Source, describe_ranges, segments_in};
 use super::storage::Storage;
 use super::time::{Until, name_of};
@@ -175,8 +176,8 @@ fn check_all(dir: &Path, report: &mut Report) -> Result<bool, Error> {
     if dir.join(MANIFEST_PATH).exists() {
         report.notices.push(format!("{} also contains a database, which check and restore ignore", dir.display()));
     }
-    report.notices.extend(inventory.servers_notice(None));
-    report.notices.extend(origin::notices(&storage, &logs.backups)?);
+    report.notices.extend(Histories::read(&storage)?.notice(None));
+    report.notices.extend(origin::notice(&storage, &logs.backups)?);
     match inventory.plan(Until::Latest) {
         Err(Error::Refused(no_backup)) => report.problems.push(no_backup),
         planned => drop(report.note(planned)?),

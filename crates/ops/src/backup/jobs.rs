@@ -1,6 +1,7 @@
 //! The threads that archive and that write scheduled backups: their settings, start and end.
 
 use super::archive::Archive;
+use super::earlier;
 use super::history;
 use super::log_writer::LogArchive;
 use super::schedule::Schedule;
@@ -99,6 +100,10 @@ impl Jobs {
         if history::is_unsettled(server) {
             let (server, runtime) = (Arc::clone(server), tokio::runtime::Handle::current());
             self.spawn("history", move |stop| history::settle(&server, &runtime, stop));
+        }
+        if earlier::is_watcher(server) {
+            let server = Arc::clone(server);
+            self.spawn("histories", move |stop| earlier::watch(&server, stop));
         }
         if let Some(mut storage) = self.archive.take() {
             storage.observe_outages(super::status::observer(&server.archiving));

@@ -7,6 +7,7 @@
 //! | `jobs.rs`, `status.rs` | the threads that archive and that write scheduled backups, and their state |
 //! | `schedule.rs`, `own_backups.rs`, `claims.rs` | scheduled backups and their retention |
 //! | `history.rs` | gives a copy of a cluster or a data directory its own backups and archive |
+//! | `earlier.rs` | reports that the place has the data of a server whose disks may be lost |
 //! | `archive.rs` | `--archive` on a single node, into a directory: copies the segments |
 //! | `log_reader.rs`, `log_writer.rs` | `--archive` in a cluster, or into a bucket: copy the committed batches |
 //! | `archived_blobs.rs` | adds the blob files to either archive |
@@ -16,6 +17,7 @@ mod archive;
 mod archived_blobs;
 mod blob_files;
 mod claims;
+mod earlier;
 pub(crate) mod history;
 pub mod jobs;
 mod log_reader;

@@ -17,6 +17,8 @@ pub struct Status {
     pub(crate) backup_age: Mutex<Option<BackupAge>>,
     /// What this node has written or listed.
     pub(crate) recovery: Mutex<RecoveryTimes>,
+    /// Describes a history with data that has ended before this server began.
+    pub(crate) earlier_history: Mutex<Option<String>>,
     /// `None` until it is needed.
     pub(super) origin: Mutex<Option<Origin>>,
     /// What this member reports about `origin`; `None` until that is read. Unlike `origin`, it is never locked during I/O.

@@ -137,6 +137,8 @@ codes! {
         "Fix the cause of the failures, then retry or delete the jobs.";
     PasswordIneffective, "password-ineffective", Notice,
         "Set `LARDER_REQUIREPASS` or `requirepass`, or disable the user `default`.";
+    EarlierHistory, "earlier-history", Notice,
+        "If the disks were lost, stop the server and run `larder restore` with `--history`. Otherwise move or remove the earlier backups.";
     NoFaultTolerance, "no-fault-tolerance", Notice,
         "Run at least three nodes, with `shard-copies` of 3 or more.";
     SearchIndexSkipped, "search-index-skipped", Notice,

@@ -260,6 +260,11 @@ impl Checks<'_> {
             let summary = format!("The last scheduled backup{} failed.", self.of_node);
             self.report.add(Code::BackupFailing, self.member, summary).detail = Some(error);
         }
+        if let Some(detail) = status.earlier_history.lock().clone() {
+            let summary =
+                "The place of the backups has an earlier history with data, which this server does not continue.";
+            self.report.add(Code::EarlierHistory, None, summary.to_owned()).detail = Some(detail);
+        }
         let Some(age) = *status.backup_age.lock() else { return };
         let overdue_time = match self.server.settings.number(const { SettingId::of("health-backup-age") }) {
             0 => age.overdue_time,

@@ -268,6 +268,25 @@ impl Chain {
         Ok(chunk)
     }
 
+    /// Where the chunks start that have batches after `position`.
+    pub(super) fn starts_after(&self, position: u64) -> &[u64] {
+        if self.tip.end.position <= position {
+            return &[];
+        }
+        &self.starts[self.starts.partition_point(|start| *start <= position).saturating_sub(1)..]
+    }
+
+    /// The size of these chunks, and of their blob files.
+    pub(super) fn bytes_after(&self, storage: &Storage, position: u64) -> Result<u64, Error> {
+        let Some(first) = self.starts_after(position).first() else { return Ok(0) };
+        let start = |path: &str| {
+            let of_blob = || path.strip_prefix(BLOBS_DIR)?.split('/').nth(1);
+            u64::from_str_radix(path.strip_suffix(".log").or_else(of_blob)?, 16).ok()
+        };
+        let sizes = storage.sizes(&self.dir)?;
+        Ok(sizes.iter().filter(|(path, _)| Some(*first) <= start(path)).map(|(_, bytes)| bytes).sum())
+    }
+
     /// The position of `backup`, if this chain continues it, or will when it has grown.
     pub fn position_of(&self, backup: &Backup) -> Option<u64> {
         self.related_position(backup).filter(|position| self.first() <= *position)

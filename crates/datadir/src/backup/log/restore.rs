@@ -99,6 +99,16 @@ impl<'s> LogInventory<'s> {
         shards.map(|shard| self.chain_of_shard(backup, shard)).collect()
     }
 
+    /// The chains that continue `backup`, each with its shard, and the position at which it does.
+    pub(in crate::backup) fn chains_after(&self, backup: &Backup) -> Vec<(u32, &Chain, u64)> {
+        let of_shard = |shard: &u32| {
+            let position = backup.shards.get(shard).map_or(0, |head| head.end.position);
+            Some((*shard, self.chain_of_shard(backup, *shard)?, position))
+        };
+        let main = self.chain_of(backup).zip(backup.position()).map(|(chain, position)| (0, chain, position));
+        self.shards.keys().filter_map(of_shard).chain(main).collect()
+    }
+
     /// The time after which the archives of the shards of `backup` may have the writes of two clusters.
     fn mixed_after(&self, backup: &Backup) -> Option<i64> {
         let others = self.other_chains(backup);
@@ -350,13 +360,7 @@ impl<'s> LogInventory<'s> {
             restored.notices.extend(self.unconfirmed_notice(base, time));
         }
         restored.gaps.extend(choice.gap.clone());
-        let stream = base.head.map(|head| head.stream);
-        if self.chains.iter().any(|chain| stream.is_some_and(|stream| stream != chain.stream)) {
-            let (root, name) = (self.storage.root().display(), &base.name);
-            restored.notices.push(format!(
-                "{root} has the histories of several servers; this is that of the backup {name}, and --history chooses another"
-            ));
-        }
+        restored.history = base.head.map(|head| head.stream);
         finish(destination, manifest, self.storage.root(), EXPECTED, restored)
     }
 

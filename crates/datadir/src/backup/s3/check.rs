@@ -5,6 +5,7 @@
 use super::Bucket;
 use crate::backup::error::{At, Error};
 use crate::backup::file_list::{FileList, INCOMPLETE_PATH, LABEL_PATH, LIST_PATH};
+use crate::backup::histories::Histories;
 use crate::backup::inventory::describe_ranges;
 use crate::backup::storage::Storage;
 use crate::backup::time::second_of;
@@ -31,7 +32,8 @@ pub fn check(storage: &Storage, bucket: &Bucket) -> Result<Report, Error> {
             report.notices.push(format!("{}: no file list; its upload is running or was interrupted", url.display()));
         }
     }
-    report.notices.extend(origin::notices(storage, &inventory.backups)?);
+    report.notices.extend(Histories::read(storage)?.notice(None));
+    report.notices.extend(origin::notice(storage, &inventory.backups)?);
     report.facts.push(describe_ranges(inventory.ranges()));
     Ok(report)
 }

@@ -173,7 +173,7 @@ impl Bucket {
     }
 
     /// All objects below `dir`, by their paths in it.
-    fn objects(&self, dir: &str) -> io::Result<BTreeMap<String, ObjectMeta>> {
+    pub(super) fn objects(&self, dir: &str) -> io::Result<BTreeMap<String, ObjectMeta>> {
         let key = self.key(dir);
         self.retries.run(|| {
             let mut listing = self.store().list(Some(&key));
