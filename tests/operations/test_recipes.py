@@ -1,6 +1,7 @@
 """The recipes in docs/recipes, run from the text of their pages. Only ports, host names and paths are replaced.
 
 `test_install.py` runs the examples for pytest and Node.js, because they need the packages.
+`tests/applications/day` runs the files of the TCP balancer.
 """
 
 import contextlib
@@ -29,6 +30,7 @@ import yaml
 from botocore.exceptions import ClientError
 
 from tests.harness import LARDER, ROOT, Refused, Server, StartServer, free_port, run_threads, wait_until
+from tests.harness.catalog import accepts
 from tests.harness.certificates import openssl
 from tests.harness.containers import Image
 from tests.harness.examples import code_blocks, repeat_prompt, repeat_shell, write_files
@@ -253,6 +255,49 @@ def test_a_tenant_is_created_confined_and_removed(start_server: StartServer, tmp
         run_program(sys.executable, "-c", delete_queue, env=recipe.env)
         assert administrator.call("QLEN", "mail") == administrator.call("DBSIZE") == 0
         assert administrator.call("QUOTA", "LIST") == administrator.call("ACCESSKEY", "LIST") == []
+
+
+@pytest.mark.long
+def test_passwords_are_rotated_without_a_gap(start_server: StartServer, tmp_path):
+    server = start_server(password="old-admin-password", amqp=True, s3=True)
+    _, create, add, remove, add_admin, remove_admin = Recipe("password-rotation", tmp_path).blocks("text")
+
+    def as_administrator(block: str, password: str = "old-admin-password") -> None:
+        repeat_prompt(f"127.0.0.1:6379> AUTH {password}\nOK\n{block}", server.port)
+
+    def connect_amqp(password: str) -> pika.BlockingConnection:
+        return pika.BlockingConnection(pika.URLParameters(f"amqp://shop:{password}@127.0.0.1:{server.amqp_port}"))
+
+    def protocols_accepting(age: str, key: str) -> set[str]:
+        protocols = {"resp"} if accepts(server, "shop", f"{age}-password") else set()
+        with contextlib.suppress(pika.exceptions.ProbableAuthenticationError), connect_amqp(f"{age}-password"):
+            protocols.add("amqp")
+        with contextlib.suppress(ClientError):
+            s3_client(server.s3_port, key, f"{age}-secret-key").list_buckets()
+            protocols.add("s3")
+        return protocols
+
+    everywhere = {"resp", "amqp", "s3"}
+    as_administrator(create + add)
+    assert protocols_accepting("old", "shop-1") == protocols_accepting("new", "shop-2") == everywhere
+    with server.connect("shop", "old-password") as missed, connect_amqp("old-password") as missed_amqp:
+        as_administrator(remove)
+        assert missed.call("SET", "key", 1) == b"OK"
+        missed_amqp.channel().queue_declare("mail", durable=True)
+        assert server.call("CLIENT", "KILL", "USER", "shop") >= 2
+        with pytest.raises(ConnectionError):
+            missed.call("PING")
+        with pytest.raises(pika.exceptions.AMQPConnectionError):
+            missed_amqp.channel()
+
+    as_administrator(add_admin)
+    assert accepts(server, "default", "old-admin-password")
+    as_administrator(remove_admin, "new-admin-password")
+    # The first restart still has the old configuration.
+    for server.password in ("old-admin-password", "new-admin-password"):
+        server.restart()
+        assert (protocols_accepting("old", "shop-1"), protocols_accepting("new", "shop-2")) == (set(), everywhere)
+        assert [accepts(server, "default", f"{age}-admin-password") for age in ("old", "new")] == [False, True]
 
 
 @pytest.mark.long
