@@ -9,6 +9,7 @@
 //! | `client/stop` | a connection while its node stops |
 //! | [`fair_slots`], [`throttle`], [`workers`], `pacing` | share uploads, threads and memory between connections |
 //! | [`pause`] | CLIENT PAUSE |
+//! | [`sent_writes`] | the writes on their way to a shard, for which CLIENT PAUSE and CLIENT KILL wait |
 //! | [`statistics`], [`distribution`], [`rates`] | counts and times commands |
 //! | [`failures`] | recent failures of requests, for the health checks |
 //! | [`slow_log`], [`latency_monitor`], [`monitor`] | SLOWLOG, LATENCY and MONITOR |
@@ -25,6 +26,7 @@ pub mod monitor;
 mod pacing;
 pub mod pause;
 pub mod rates;
+pub mod sent_writes;
 pub mod slow_log;
 pub mod statistics;
 pub mod throttle;

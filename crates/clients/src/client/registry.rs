@@ -8,6 +8,7 @@ use super::{Client, FeedLimits, Modes, Waiting};
 use crate::feed::{Bounds, SharedBounds};
 use crate::monitor::Monitors;
 use crate::pause::{Pause, Pauses};
+use crate::sent_writes::SentWrites;
 use engine::Session;
 use engine::host::{self, ClientView, PauseMode, Unblock};
 use engine::messages::channels::{Channels, Receiver};
@@ -100,6 +101,7 @@ pub struct ClientRegistry {
     /// How many connections fit in the memory of the process.
     affordable_count: AtomicUsize,
     pauses: Pauses,
+    sent_writes: Arc<SentWrites>,
     monitors: Monitors,
     channels: Channels,
     tracking: Tracking,
@@ -120,6 +122,7 @@ impl ClientRegistry {
             }),
             affordable_count: AtomicUsize::new(usize::MAX),
             pauses: Pauses::default(),
+            sent_writes: Arc::default(),
             monitors: Monitors::default(),
             channels: Channels::default(),
             tracking: Tracking::new(usize::MAX),
@@ -475,6 +478,11 @@ impl ClientRegistry {
         self.pauses.begun_count()
     }
 
+    /// The writes on their way to a shard.
+    pub fn sent_writes(&self) -> &Arc<SentWrites> {
+        &self.sent_writes
+    }
+
     /// The pause in force.
     pub fn pause_now(&self) -> Option<Pause> {
         self.pauses.now()
@@ -520,11 +528,12 @@ impl host::Clients for ClientRegistry {
         connected.closed.add_traffic(&client);
         drop(connected);
         self.forget(&client);
-        client.kill()
+        self.sent_writes.revoke_for_kill(id, || client.kill())
     }
 
     fn pause(&self, mode: PauseMode, timeout_ms: i64) {
         self.pauses.add(Pause::new(mode, timeout_ms));
+        self.sent_writes.revoke_for_pause();
     }
 
     fn unpause(&self) {

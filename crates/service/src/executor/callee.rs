@@ -94,6 +94,7 @@ impl<'c> Callee<'c> {
         };
         let session = Session::new(call.client, server.host().users());
         let mut executor = Executor::with(server, client, session, Origin::Call);
+        executor.admission.ends_with_kill = guest.as_ref().is_some_and(|guest| guest.is_resp);
         executor.guest = guest;
         Callee { executor, caller, link, ranges: Ranges::new() }
     }

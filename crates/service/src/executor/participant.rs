@@ -298,6 +298,12 @@ impl Executor {
             Kind::Run if is_main => server.transactions.participant.lock().attached::<KeptWork>(request.id()),
             _ => None,
         };
+        let kept = kept.as_ref();
+        let commands = kept.filter(|_| request.kind == Kind::Run).map_or(&commands, |kept| &kept.commands);
+        if obeys_pause(request.kind, commands, &work) {
+            // The changes of a script or of RENAME arrive without a command.
+            self.wait_for_unpause(true, transport).await.map_err(|_| Stop::Elsewhere)?;
+        }
         if !request.keys.is_empty() && request.waits {
             progress.ticket =
                 Some(self.await_keys(request.keys.clone(), Mode::Lock, progress.sender, transport).await?);
@@ -309,8 +315,6 @@ impl Executor {
         }
         let fetch =
             Fetch::decode(if request.kind == Kind::Lock { &step.payload } else { &[] }, self.session.may_stray)?;
-        let kept = kept.as_ref();
-        let commands = kept.filter(|_| request.kind == Kind::Run).map_or(&commands, |kept| &kept.commands);
         let counts_replies = self.scratch.memory.receiver_bytes_max.is_some();
         let task = Task { step, work, commands, kept, changes, fetch, watched, is_awaited, counts_replies };
         let mut pass = None;
@@ -390,6 +394,10 @@ impl Executor {
             Err(BeginError::Busy) => return Err(server.scripts().busy_error().map_or(Stop::Elsewhere, Stop::Error)),
             Ok(_) | Err(BeginError::NotLeader) => return Err(Stop::Elsewhere),
         };
+        // Under the locks, as for any write. The next attempt waits for the end of the pause, without a lock.
+        if obeys_pause(kind, task.commands, &task.work) && server.clients.is_paused(true) {
+            return Err(Stop::Elsewhere);
+        }
         let call = &mut runner.call;
         // No command that has used these keys has seen a later time.
         call.tx.set_time(server.node.clock.wall_ms());
@@ -435,6 +443,11 @@ impl Executor {
         }
         receipt
     }
+}
+
+/// Whether CLIENT PAUSE WRITE holds back a step. `Apply` goes on, because its transaction is decided.
+fn obeys_pause(kind: Kind, commands: &Transaction, work: &Work<'_>) -> bool {
+    matches!(kind, Kind::Prepare | Kind::Run) && (commands.flags().is_held() || !work.changes.is_empty())
 }
 
 fn ensure_served(tx: &Tx<'_>, keys: &KeySet) -> Result<(), Stop> {

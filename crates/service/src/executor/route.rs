@@ -13,6 +13,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `route/calls.rs` | makes calls, and repeats those that were refused |
+//! | `route/revocation.rs` | cancels those that write, for CLIENT PAUSE and CLIENT KILL |
 //! | `route/replies.rs` | takes their replies apart |
 //! | `route/pipeline.rs` | sends the commands of a pipeline together |
 //! | `route/whole.rs` | what a client of a whole database needs of the leader of shard 0 |
@@ -44,6 +45,7 @@ use super::{Executor, Origin, Progress, Transport};
 use crate::readiness;
 use crate::socket::End;
 use base::DbId;
+use clients::sent_writes::SentWrite;
 use engine::footprint::{Footprint, keys_of};
 use engine::placement::Placement;
 use engine::route::{Data, Dispatch, State};
@@ -66,6 +68,7 @@ mod ordered;
 mod pipeline;
 mod replies;
 mod requests;
+mod revocation;
 mod scripts;
 mod several;
 mod streams;
@@ -103,13 +106,17 @@ pub(super) struct Dispatcher<'e> {
     transport: &'e mut dyn Transport,
     /// When the first call for the current command began, or for the first one of a pipeline that has no reply.
     since_ns: Option<u64>,
+    /// CLIENT PAUSE or CLIENT KILL has canceled the last calls.
+    was_revoked: bool,
+    /// The call that may have decided the transaction of this dispatcher.
+    decision: Option<SentWrite>,
 }
 
 impl Executor {
     /// The dispatcher for the connection that `transport` stands for.
     #[inline]
     pub(super) fn dispatcher<'e>(&'e mut self, transport: &'e mut dyn Transport) -> Dispatcher<'e> {
-        Dispatcher { executor: self, transport, since_ns: None }
+        Dispatcher { executor: self, transport, since_ns: None, was_revoked: false, decision: None }
     }
 
     /// Runs the collected commands, and appends their replies.
@@ -200,6 +207,9 @@ impl Dispatcher<'_> {
         if resolved.spec.group == Group::Scripting {
             self.note_script(resolved, args);
         }
+        if self.executor.may_revoke(resolved) {
+            return Some(Progress::NotBegun);
+        }
         if !self.is_away() {
             let is_about_scripts = resolved.spec.group == Group::Scripting && resolved.spec.scope != Scope::Script;
             return (is_about_scripts
@@ -265,9 +275,7 @@ impl Dispatcher<'_> {
         }
         let is_held = self.executor.session.flags_of(spec).is_held();
         if self.executor.server.clients.is_pausing()
-            // Only the leader's pause delays the commands of a whole database.
-            && !(self.executor.uses_whole_database() && (self.executor.calls_main || !self.executor.server.shards().is_sharded()))
-            && !self.executor.ignores_pause
+            && self.executor.obeys_pause()
             && !spec.flags.has(Flags::UNPAUSED)
             && (is_away || is_exec || Footprint::of(resolved, args, self.executor.session.db).is_everywhere)
         {
@@ -421,6 +429,8 @@ impl Dispatcher<'_> {
             match attempt {
                 Attempt::Replied(reply) => return Ok(Some(reply)),
                 Attempt::Strayed => return Box::pin(self.run_strayed(resolved, args)).await.map(Some),
+                // The shard has not failed.
+                Attempt::Again if std::mem::take(&mut self.was_revoked) && !self.executor.is_abandoned => continue,
                 Attempt::Again => {}
             }
             if blocked_at.is_none() && shard == 0 {

@@ -171,7 +171,7 @@ impl Executor {
     ) -> Result<Option<(usize, Position, Flow)>, End> {
         let ran = match progress {
             Progress::Finished => return Ok(None),
-            Progress::NotBegun => Box::pin(self.execute_when_admitted(args, resolved, moment, transport)).await?,
+            Progress::NotBegun => Box::pin(self.execute_and_await_revoked(args, resolved, moment, transport)).await?,
             Progress::Stopped { start, revealed, ran: Ok(flow) } => (start, revealed, flow),
             Progress::Stopped { mut start, revealed, ran: Err(ran) } => {
                 let resolved = resolved.as_ref().expect("only a known command has run");
@@ -296,7 +296,7 @@ impl Executor {
     /// Runs a command, after it has waited until it may run, or refuses it. Returns where its reply begins, and what earlier
     /// replies have revealed.
     #[cold]
-    async fn execute_when_admitted(
+    pub(super) async fn execute_when_admitted(
         &mut self,
         args: &Args<'_>,
         resolved: &Result<Resolved, engine::Error>,

@@ -1,10 +1,12 @@
 //! Makes the calls of a client, and decides how long those that were refused are repeated.
 
 use super::Dispatcher;
+use super::revocation::{await_answers, revoked_or};
 use super::scripts::call_with_scripts;
 use crate::executor::{Executor, NO_LEADER, Origin, root};
 use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
+use clients::sent_writes::SentWrite;
 use engine::acl::Account;
 use engine::host::Unblock;
 use engine::level::Level;
@@ -254,6 +256,9 @@ impl Dispatcher<'_> {
             return Ok(Ok(vec![self.call_one(call).await?]));
         }
         let since_ns = self.waiting_since_ns();
+        if self.must_wait_out_pause(calls) {
+            Box::pin(self.wait_out_pause()).await?;
+        }
         if may_block {
             self.flush().await?;
         }
@@ -262,15 +267,16 @@ impl Dispatcher<'_> {
         }
         let (server, client) = (Arc::clone(&self.executor.server), Arc::clone(&self.executor.client));
         let _copies = self.count_copies(calls);
-        let called = if may_block && self.executor.is_abandoned {
+        let sent = self.begin_write(calls)?;
+        let is_revoked = || sent.as_ref().is_some_and(SentWrite::is_revoked);
+        let mut called = if may_block && (self.executor.is_abandoned || is_revoked()) {
             vec![Err(Failure::NotSent); calls.len()]
         } else if may_block {
             let cancel = watch::Sender::new(false);
             let with_cancel = |call| {
                 let mut canceled = cancel.subscribe();
-                server
-                    .router()
-                    .call(call, Box::pin(async move { drop(canceled.wait_for(|is_canceled| *is_canceled).await) }))
+                let canceled = async move { drop(canceled.wait_for(|is_canceled| *is_canceled).await) };
+                server.router().call(call, Box::pin(revoked_or(sent.as_ref(), canceled)))
             };
             let mut called = pin!(join_all(calls.iter().map(with_cancel)));
             client.set_shard(NO_SHARD);
@@ -281,7 +287,7 @@ impl Dispatcher<'_> {
                 Ok(Err(_)) | Err(End::Killed | End::Closed) => {
                     // A command may have been served before the wait was interrupted.
                     cancel.send_replace(true);
-                    let called = client.unless_aborted(called).await.ok_or(End::Killed)?;
+                    let called = await_answers(&client, sent.as_ref(), called).await?;
                     if !called.iter().all(|one| one.as_ref().is_ok_and(|(_, answer)| answer.outcome == Outcome::Ran)) {
                         self.executor.mark_settled();
                         return waited.map(|unblocked| unblocked.map(|_| called));
@@ -292,12 +298,19 @@ impl Dispatcher<'_> {
             }
         } else {
             let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
-            let abandoned = self.executor.await_abandonment(since_ns, self.transport).shared();
+            let abandoned =
+                revoked_or(sent.as_ref(), self.executor.await_abandonment(since_ns, self.transport)).shared();
             let called =
                 join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts, abandoned.clone())));
             let _held = client.hold();
-            client.unless_aborted(called).await.ok_or(End::Killed)?
+            await_answers(&client, sent.as_ref().or(self.decision.as_ref()), pin!(called)).await?
         };
+        if is_revoked() {
+            // A blocked command has taken nothing, and blocks again after the pause.
+            let answers = called.iter_mut().flatten().filter(|(_, answer)| answer.outcome == Outcome::Canceled);
+            answers.for_each(|(_, answer)| answer.outcome = Outcome::Refused);
+        }
+        self.end_write(sent, calls);
         self.executor.note_wait(since_ns, self.transport).await;
         self.executor.mark_settled();
         calls.iter().zip(&called).try_for_each(|(call, called)| self.note_result(call, called))?;
@@ -306,19 +319,24 @@ impl Dispatcher<'_> {
 
     /// Makes a call that does not block.
     pub(super) async fn call_one(&mut self, call: &Call) -> Result<Called, End> {
-        let since_ns = self.waiting_since_ns();
+        let (since_ns, calls) = (self.waiting_since_ns(), std::slice::from_ref(call));
+        if self.must_wait_out_pause(calls) {
+            Box::pin(self.wait_out_pause()).await?;
+        }
         if self.has_unsettled_replies() {
             Box::pin(self.executor.settle(self.transport)).await.map_err(|_| End::Io)?;
         }
         let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
-        let _copies = self.count_copies(std::slice::from_ref(call));
+        let _copies = self.count_copies(calls);
+        let sent = self.begin_write(calls)?;
         let held = self.executor.client.hold();
         let called = {
-            let abandoned = self.executor.await_abandonment(since_ns, self.transport);
+            let abandoned = revoked_or(sent.as_ref(), self.executor.await_abandonment(since_ns, self.transport));
             let called = pin!(call_with_scripts(&self.executor.server, call, scripts, abandoned));
-            self.executor.client.unless_aborted(called).await.ok_or(End::Killed)?
+            await_answers(&self.executor.client, sent.as_ref().or(self.decision.as_ref()), called).await?
         };
         drop(held);
+        self.end_write(sent, calls);
         self.executor.note_wait(since_ns, self.transport).await;
         self.executor.mark_settled();
         self.note_result(call, &called).map(|()| called)

@@ -225,7 +225,11 @@ impl Dispatcher<'_> {
     async fn run_attempts(&mut self, mut job: Job<'_>, is_of_worker: bool) -> Result<Ended, End> {
         let (mut retries, mut lease_ms, mut is_first) = (Retries::new(self.executor), LEASE_MS_MIN, true);
         let mut script_slots = BTreeSet::new();
+        let writes = !job.effects.is_empty() || job.commands.iter().any(|(resolved, _)| resolved.spec.flags.is_held());
         loop {
+            if writes {
+                self.wait_out_pause().await?;
+            }
             let begun = tokio::time::Instant::now();
             let mut attempt = Attempt::new(self.reborrow(), job.db, lease_ms);
             attempt.is_of_worker = is_of_worker;
