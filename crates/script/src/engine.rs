@@ -418,11 +418,12 @@ impl Engine {
         if self.shared.is_hooked.take() {
             hook(&self.lua, &self.shared, EVERY_TICK)?;
         }
+        // No limit counts this buffer between two runs, and each thread has one.
+        let mut replies = self.shared.replies.take();
+        replies.shrink();
+        self.shared.replies.set(replies);
         self.runs += 1;
         if self.runs.is_multiple_of(CLEANING_RUNS) {
-            let mut replies = self.shared.replies.take();
-            replies.shrink();
-            self.shared.replies.set(replies);
             self.lua.gc_step()?;
             self.scrub.call::<()>(())?;
         }
