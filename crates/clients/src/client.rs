@@ -285,6 +285,12 @@ impl Client {
         &self.local_address
     }
 
+    /// The descriptor of its socket; -1 if it has none.
+    #[inline]
+    pub fn descriptor(&self) -> i32 {
+        self.fd
+    }
+
     /// Its share of `maxmemory-clients`.
     #[inline]
     pub fn memory(&self) -> &Arc<Holder> {

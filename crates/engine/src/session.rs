@@ -89,6 +89,8 @@ pub struct Session {
     pub id: u64,
     /// Its connection, if it has one.
     pub connection: Option<Weak<dyn crate::host::Connection>>,
+    /// The client's node, if that is another one, and the client may wait here.
+    pub client_node: Option<Arc<crate::waiting::ClientNode>>,
     /// The selected database.
     pub db: DbId,
     /// RESP2 or RESP3.
@@ -213,6 +215,7 @@ impl Session {
         Session {
             id,
             connection: None,
+            client_node: None,
             db: DbId(0),
             protocol: Protocol::Resp2,
             name: Vec::new(),
@@ -284,6 +287,7 @@ impl Session {
     /// Restores the state of a new connection (RESET).
     pub fn reset(&mut self, users: &Users) {
         *self = Session {
+            client_node: self.client_node.take(),
             hops: self.hops,
             has_first_node: self.has_first_node,
             needs_password: self.needs_password,

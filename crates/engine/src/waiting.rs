@@ -12,7 +12,8 @@
 //! then served as well.
 //!
 //! A waiter is claimed before its command runs. If its client times out, is unblocked or disconnects at that moment, it
-//! still counts as served. So an element is removed only for a client that was waiting.
+//! still counts as served. So an element is removed only for a client that was waiting. A waiter whose [`ClientNode`] is
+//! silent keeps its place, and is skipped.
 //!
 //! To let a command of another type wait, call [`Call::wait_for_keys`] where its handler finds nothing.
 //!
@@ -33,12 +34,41 @@ use keyspace::shard::key_set::KeySet;
 use keyspace::shard::locks::Mode;
 use keyspace::{Keyspace, Spilled, Tx};
 use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use wire::args::Ranges;
 use wire::request::{Limits, Login, RequestParser};
 
 const TIMEOUT_OUT_OF_RANGE: Error = Error::text("ERR timeout is out of range");
+
+/// The node to which a client is connected, as another node that runs the client's commands sees it.
+#[derive(Debug, Default)]
+pub struct ClientNode {
+    is_silent: AtomicBool,
+}
+
+impl ClientNode {
+    /// Whether it does not answer. Its clients may have left without notice, so their waiters are not served.
+    pub fn is_silent(&self) -> bool {
+        self.is_silent.load(Ordering::SeqCst)
+    }
+
+    /// Sets [`ClientNode::is_silent`], and returns whether that has changed. If the silence has ended, the caller must [`serve`]
+    /// all queues.
+    pub fn set_silent(&self, is_silent: bool) -> bool {
+        self.is_silent.swap(is_silent, Ordering::SeqCst) != is_silent
+    }
+}
+
+/// Two nodes are equal only if they are the same one.
+impl PartialEq for ClientNode {
+    fn eq(&self, other: &ClientNode) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Eq for ClientNode {}
 
 /// A command that waits for keys.
 pub struct Waiter {
@@ -181,9 +211,12 @@ impl Waiter {
     }
 
     /// Claims the waiter for this thread, which then runs its command. Returns false if its connection no longer waits,
-    /// or if another thread has claimed it. That thread will then try once more.
+    /// if its node is silent, or if another thread has claimed it. That thread will then try once more.
     fn claim(&self) -> bool {
         if self.session.connection.as_ref().and_then(Weak::upgrade).is_some_and(|connection| connection.was_killed()) {
+            return false;
+        }
+        if self.session.client_node.as_deref().is_some_and(ClientNode::is_silent) {
             return false;
         }
         let mut state = self.state.lock();

@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`stream`] | a plain, TLS, Unix or forwarded connection |
+//! | [`freeze`] | notices that this process was frozen, and which clients have left meanwhile |
 //! | [`tls`], [`pem_file`], [`certificate`] | certificates and keys |
 //! | [`address`], [`address_book`] | the address of a member; those that this node has learned |
 //! | [`port`] | accepts connections from other nodes |
@@ -22,6 +23,7 @@ pub mod certificate;
 #[cfg(debug_assertions)]
 pub mod faults;
 pub mod forwarded;
+pub mod freeze;
 pub mod future;
 pub mod handshake;
 pub mod identity;

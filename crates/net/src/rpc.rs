@@ -81,6 +81,8 @@ crate::tags! {
         TrackingSubscriptions = 52,
         /// Invalidations that another client has redirected to a client of that node.
         Invalidations = 53,
+        /// Asks whether the node runs (`client_nodes`). The answer is empty, also from a release that does not know this kind.
+        Ping = 60,
         /// The sender stops, so the connections that it has forwarded must end (`forwarding::stop`).
         Stopping = 61,
     }
@@ -89,7 +91,7 @@ crate::tags! {
 impl Kind {
     /// Whether it is sent on the connection for bulk data.
     fn is_bulk(self) -> bool {
-        !matches!(self, Kind::Report | Kind::Step | Kind::Pin | Kind::Health | Kind::Ticket)
+        !matches!(self, Kind::Report | Kind::Step | Kind::Pin | Kind::Health | Kind::Ticket | Kind::Ping)
     }
 }
 

@@ -3,15 +3,17 @@
 //! It is an enum and not a type parameter, so that each protocol is compiled once and not once for each kind of stream.
 
 use crate::forwarded::ForwardedStream;
+use crate::freeze::has_closed;
 use crate::multiplex::Channel;
 use crate::routes::{Breaker, Half, Routes};
 use replication::MemberId;
 use std::io;
-use std::pin::{Pin, pin};
+use std::os::fd::AsRawFd;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
@@ -130,9 +132,9 @@ impl Stream {
     /// Whether the other side has closed the connection or its sending side, even if bytes are still unread. It consumes none.
     pub fn has_peer_closed(&mut self, ctx: &mut Context<'_>) -> bool {
         match self {
-            Stream::Plain(stream) => is_read_closed(stream.ready(Interest::READABLE), ctx),
-            Stream::Tls(stream) => is_read_closed(stream.get_ref().0.ready(Interest::READABLE), ctx),
-            Stream::Unix(stream) => is_read_closed(stream.ready(Interest::READABLE), ctx),
+            Stream::Plain(stream) => has_closed(stream.as_raw_fd()),
+            Stream::Tls(stream) => has_closed(stream.get_ref().0.as_raw_fd()),
+            Stream::Unix(stream) => has_closed(stream.as_raw_fd()),
             Stream::Forwarded(stream) => stream.has_client_closed(ctx),
             Stream::Routed(routed) => routed.stream.has_peer_closed(ctx),
             // A client's bytes on a channel are in frames, which `Forwarded` reads.
@@ -149,11 +151,6 @@ impl Stream {
             }
         }
     }
-}
-
-/// Whether the readiness of a socket shows the end of its input, or an error.
-fn is_read_closed(ready: impl Future<Output = io::Result<Ready>>, ctx: &mut Context<'_>) -> bool {
-    matches!(pin!(ready).poll(ctx), Poll::Ready(ready) if ready.as_ref().map_or(true, |ready| ready.is_read_closed()))
 }
 
 impl AsyncRead for Stream {

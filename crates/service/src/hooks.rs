@@ -23,6 +23,7 @@ use engine::host::Unblock;
 use engine::messages::channels::Receiver;
 use engine::role::{LinkView, RoleChange};
 use engine::shards::ShardsView;
+use engine::waiting::ClientNode;
 use keyspace::Tx;
 use keyspace::shard::stats::{DbStats, KeyspaceStats};
 use net::future::BoxFuture;
@@ -61,6 +62,9 @@ pub trait Router: Send + Sync {
 
     /// Has `node` forget the keys that a client watches there.
     fn unwatch(&self, node: NodeId, token: u64);
+
+    /// Checks that `node` answers, for as long as the result is kept.
+    fn monitor_node(&self, node: NodeId) -> Arc<ClientNode>;
 
     /// Has the node that has accepted a client end its wait. Returns whether it was waiting there.
     fn unblock(&self, client: u64, how: Unblock) -> BoxFuture<'_, bool>;

@@ -166,6 +166,7 @@ pub fn listen_on_reserved(reserved: Vec<Reserved>) -> Result<Vec<Listening>, Una
 
 /// Begins to accept connections.
 pub fn open(server: &Arc<Server>, added: Vec<Listening>) {
+    net::freeze::start();
     open_additional(server, &mut server.process.listeners.lock(), added);
 }
 

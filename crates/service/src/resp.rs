@@ -207,6 +207,7 @@ impl Connection {
             let commands = &batch.commands[..batch.count];
             let (hashed, first_keys) = self.prefetch(input, commands, &mut batch.prefetch);
             self.executor.timer = self.executor.server.statistics.timer();
+            self.executor.note_freeze();
             let mut has_read_ahead = false;
             for (command, first_key) in commands.iter().zip(first_keys) {
                 let args = command.ranges.args(&input[command.start..command.start + command.bytes]);

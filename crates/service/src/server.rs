@@ -347,6 +347,7 @@ impl Server {
 
     /// Serves the clients that wait for the keys in `scratch.ready`.
     pub async fn serve_waiters(&self, moment: &Moment, scratch: &mut Scratch) {
+        let moment = &if net::freeze::await_recovery().await { self.node.moment() } else { *moment };
         loop {
             let (keyspace, journal) = (&self.node.keyspace, &self.node.journal);
             let engine = Engine { table: table(), keyspace, journal, host: self.host(), observer: &() };

@@ -16,6 +16,7 @@ pub use self::duplex::Unsent;
 pub use self::read_ahead::Stall;
 pub(crate) use self::send::TURN_BYTES_MAX;
 pub use self::send::{CLIENT_MIN_RATE, MinRate};
+pub use net::freeze::await_recovery;
 pub use net::stream::Stream;
 
 use clients::Client;
@@ -72,6 +73,12 @@ pub enum Received {
     TimedOut,
 }
 
+/// Whether a client has left while this process was frozen. What it has sent may be older than its writes on other connections.
+#[inline]
+pub fn has_left_in_freeze(client: &Client) -> bool {
+    net::freeze::has_left(client.descriptor(), env::monotonic_ns())
+}
+
 /// The connection to one client.
 pub struct Socket {
     /// The connection.
@@ -84,7 +91,8 @@ pub struct Socket {
     /// Something was read, and nothing was written since. Only [`Socket::exchange`] uses it.
     owes_ack: bool,
     has_lingered: bool,
-    has_lingered: bool,
+    /// [`Socket::read_more`] also returns the bytes of a client that [has left](has_left_in_freeze).
+    pub keeps_abandoned: bool,
 }
 
 impl Socket {
@@ -98,6 +106,7 @@ impl Socket {
             read_ahead: VecDeque::new(),
             owes_ack: false,
             has_lingered: false,
+            keeps_abandoned: false,
         }
     }
 
@@ -150,7 +159,7 @@ impl Socket {
                 Err(_) => return Ok(Received::TimedOut),
             },
         };
-        if count == 0 {
+        if count == 0 || (!self.keeps_abandoned && has_left_in_freeze(&self.client)) {
             return Err(End::Closed);
         }
         self.client.count_in(count);

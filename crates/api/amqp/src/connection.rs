@@ -18,6 +18,7 @@ use crate::access::Access;
 use crate::broker::{Activity, Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::{Channel, Incoming};
+use crate::failover::backlog::is_harmful_if_late;
 use crate::failover::link::{Farewell, Settings};
 use crate::failover::relay::Relay;
 use crate::peer::{HANDSHAKE_TIMEOUT, Peer, linger};
@@ -456,6 +457,13 @@ impl AmqpConnection {
                     return Err(self.close_gracefully(End::Protocol).await);
                 }
             };
+            // A relay examines the socket itself.
+            if is_harmful_if_late(&frame)
+                && let Peer::Client(socket, _) = &mut self.peer
+                && self.executor.has_left_in_freeze(&mut **socket).await
+            {
+                return Err(End::Closed);
+            }
             done += bytes;
             self.offset += bytes as u64;
             if let Err(end) = self.handle_frame(frame).await {

@@ -70,10 +70,20 @@ fn first_refusal(is_packet: bool, code: &str, text: &str) -> Vec<u8> {
     out
 }
 
+/// Whether a request may take a job, or undo a later change.
+fn is_harmful_if_late(request: &Request<'_>) -> bool {
+    matches!(
+        request,
+        Request::Line(_) | Request::Packet(Kind::PreSleep | Kind::GrabJob | Kind::GrabJobUniq | Kind::GrabJobAll, _)
+    )
+}
+
 impl GearmanConnection {
     /// A connection that was just accepted.
     pub fn new(hub: Arc<Gearman>, accepted: Accepted) -> Self {
-        let (executor, socket) = (accepted.executor("gearman").pinned(), accepted.socket);
+        let (executor, mut socket) = (accepted.executor("gearman").pinned(), accepted.socket);
+        // A client need not wait for the response to a job, and a worker gets none to its result.
+        socket.keeps_abandoned = true;
         let (mailbox, worker, out) = (Mailbox::new(socket.client()), WorkerState::default(), Vec::new());
         GearmanConnection {
             input_memory: socket.client().memory().reservation(),
@@ -177,6 +187,9 @@ impl GearmanConnection {
                     return Err(End::Protocol);
                 }
             };
+            if is_harmful_if_late(&request) && self.executor.has_left_in_freeze(&mut self.socket).await {
+                return self.flush().await.and(Err(End::Closed));
+            }
             if self.tie.is_none() {
                 self.admit(input[0] == 0).await?;
             }

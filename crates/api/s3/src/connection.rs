@@ -50,7 +50,7 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpError, S3Error, S3Result, s3_error};
 use service::forwarding::{ForwardResult, forward};
 use service::protocol::Accepted;
-use service::socket::{CLIENT_MIN_RATE, Socket};
+use service::socket::{CLIENT_MIN_RATE, Socket, has_left_in_freeze};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -136,6 +136,10 @@ impl ClientStream {
         match read {
             // If it is killed from here on, this task is woken.
             Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(killed())),
+            Poll::Ready(_) if has_left_in_freeze(&self.client) => {
+                buffer.set_filled(before);
+                Poll::Ready(Err(killed()))
+            }
             read => {
                 self.client.count_in(buffer.filled().len() - before);
                 if before < buffer.filled().len() {

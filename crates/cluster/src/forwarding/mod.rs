@@ -32,6 +32,7 @@ use crate::member::coordinator::{Coordinator, dial_member};
 use clients::Client;
 use config::Port;
 use engine::host::Clients;
+use engine::waiting::ClientNode;
 use net::forwarded::ForwardedStream;
 use net::handshake::{Credentials, Purpose};
 use net::stream::Stream;
@@ -126,7 +127,7 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
     client.set_forwarded(true);
     let recall = await_recall(cluster, leader, protocol);
     if !has_frames {
-        unframed::relay(recall, socket, upstream).await;
+        unframed::relay(recall, socket, upstream, protocol).await;
         return ForwardResult::Served;
     }
     let Ok(Some(mut state)) = relay::relay(recall, executor, socket, upstream, reads_ahead).await else {
@@ -223,10 +224,16 @@ impl Opening<'_> {
 
 /// Serves a client that another node forwards without frames.
 pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream, source: Option<MemberId>) -> io::Result<()> {
-    let (forwarded, port) = ForwardedClient::read(&mut stream).await?;
+    let (mut forwarded, port) = ForwardedClient::read(&mut stream).await?;
+    forwarded.node = monitor_source(&coordinator.server, source);
     let (server, upstream) = (Arc::clone(&coordinator.server), Upstream::of(&stream, source)?);
     serve_client(server, stream, upstream, forwarded, (port, false), await_death(coordinator, source)).await;
     Ok(())
+}
+
+/// Checks that the node answers which has forwarded a client, if it has named itself.
+pub(crate) fn monitor_source(server: &Server, source: Option<MemberId>) -> Option<Arc<ClientNode>> {
+    source.map(|member| server.router().monitor_node(member.0))
 }
 
 /// Waits until the first node of a client is found dead. A node that is frozen or cut off closes no connection, so its AMQP
@@ -245,7 +252,8 @@ pub(crate) async fn serve_framed(
     mut stream: Stream,
     source: Option<MemberId>,
 ) -> io::Result<()> {
-    let (forwarded, port) = ForwardedClient::read_framed(&mut stream).await?;
+    let (mut forwarded, port) = ForwardedClient::read_framed(&mut stream).await?;
+    forwarded.node = monitor_source(&coordinator.server, source);
     let stream = Stream::Forwarded(Box::new(ForwardedStream::new(stream)));
     let upstream = Upstream::of(&stream, source)?;
     serve_client(Arc::clone(&coordinator.server), stream, upstream, forwarded, (port, false), pending()).await;

@@ -9,7 +9,7 @@ use net::stream::Stream;
 use service::executor::Executor;
 use service::forwarding::call::{Answer, Call};
 use service::forwarding::client::ForwardedClient;
-use service::socket::{End, Socket, Stall};
+use service::socket::{End, Socket, Stall, has_left_in_freeze};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -157,7 +157,7 @@ impl Relay {
                 return Ok(());
             }
             // If the connection drains, the leader replies to what it has received, and then closes the link.
-            let bytes = if socket.client.was_killed() {
+            let bytes = if socket.client.was_killed() || has_left_in_freeze(&socket.client) {
                 0
             } else if socket.read_ahead.is_empty() {
                 let Poll::Ready(read) = self.link.poll_queue_from(&mut socket.stream, ctx) else { return Ok(()) };

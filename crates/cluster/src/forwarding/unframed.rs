@@ -6,7 +6,8 @@
 use super::SILENCE_MAX;
 use clients::Client;
 use net::stream::Stream;
-use service::socket::Socket;
+use service::forwarding::client::ClientProtocol;
+use service::socket::{Socket, has_left_in_freeze};
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -15,13 +16,20 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Copies bytes in both directions, until the client or the leader disconnects. `replaced` is ready when another node leads.
-pub(crate) async fn relay(replaced: impl Future<Output = ()>, socket: &mut Socket, upstream: Stream) {
+pub(crate) async fn relay(
+    replaced: impl Future<Output = ()>,
+    socket: &mut Socket,
+    upstream: Stream,
+    protocol: ClientProtocol,
+) {
     let Socket { stream, client, .. } = socket;
     let killed = poll_fn(|ctx| if client.is_aborted(ctx) { Poll::Ready(()) } else { Poll::Pending });
     let activity = Activity::default();
     let mut upstream = Upstream { stream: upstream, activity: &activity };
     let (reader, writer) = tokio::io::split(stream);
-    let mut downstream = tokio::io::join(Requests { reader, client, activity: &activity }, writer);
+    // The clients of these need not wait for replies.
+    let keeps_abandoned = matches!(protocol, ClientProtocol::Amqp | ClientProtocol::Gearman);
+    let mut downstream = tokio::io::join(Requests { reader, client, activity: &activity, keeps_abandoned }, writer);
     tokio::select! {
         _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => {}
         () = killed => {}
@@ -49,12 +57,14 @@ struct Requests<'c, R> {
     reader: R,
     client: &'c Client,
     activity: &'c Activity,
+    /// They do not end if the client has left while this node was frozen.
+    keeps_abandoned: bool,
 }
 
 impl<R: AsyncRead + Unpin> AsyncRead for Requests<'_, R> {
     fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let is_over = self.client.is_stopping() && self.activity.has_ended.load(Ordering::Relaxed);
-        if self.client.is_killed(ctx) || is_over {
+        let has_ended = self.client.is_killed(ctx) || (!self.keeps_abandoned && has_left_in_freeze(self.client));
+        if has_ended || (self.client.is_stopping() && self.activity.has_ended.load(Ordering::Relaxed)) {
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut self.reader).poll_read(ctx, buf).map_ok(|()| self.client.wait_in_command(env::monotonic_ns()))

@@ -25,6 +25,7 @@
 //! | `notifications` | bucket notifications keep their database in shard 0 |
 //! | `brokers`, `to_shard` | find the leader of a database for AMQP and gearman, and forward their connections to it |
 //! | `guests` | has the leader of shard 0 list the clients of this node |
+//! | `client_nodes` | checks that the nodes answer whose clients wait on this one |
 //! | `messages`, `events` | relay messages and invalidations to the subscribers |
 //! | `relays` | links the relay of an AMQP connection to that leader |
 //! | `roll_call` | asks all members for their relays, and whether they have restarted |
@@ -43,6 +44,7 @@
 pub(crate) mod brokers;
 mod budgets;
 pub(crate) mod caller;
+mod client_nodes;
 pub(crate) mod controller;
 pub mod cut;
 mod damage;
@@ -102,6 +104,8 @@ pub struct ShardManager {
     claimed: Mutex<BTreeMap<u32, Option<MemberId>>>,
     reports: RwLock<reports::ReceivedReports>,
     deliveries: reports::Deliveries,
+    /// The nodes whose clients may wait on this one.
+    client_nodes: Mutex<BTreeMap<placement::NodeId, Arc<engine::waiting::ClientNode>>>,
     /// The shards and members to which a snapshot is being sent.
     receivers: Mutex<BTreeSet<(u32, MemberId)>>,
     turns: OnceLock<Arc<node::cluster::Turns>>,

@@ -8,6 +8,7 @@ use config::Port;
 use engine::host::Unblock;
 use engine::messages::channels::Receiver;
 use engine::shards::ShardsView;
+use engine::waiting::ClientNode;
 use keyspace::shard::stats::{DbStats, KeyspaceStats};
 use net::future::BoxFuture;
 use placement::NodeId;
@@ -35,6 +36,10 @@ impl Router for ShardManager {
 
     fn unwatch(&self, node: NodeId, token: u64) {
         ShardManager::unwatch(self, node, token);
+    }
+
+    fn monitor_node(&self, node: NodeId) -> Arc<ClientNode> {
+        ShardManager::monitor_node(self, node)
     }
 
     fn unblock(&self, client: u64, how: Unblock) -> BoxFuture<'_, bool> {

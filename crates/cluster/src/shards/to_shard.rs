@@ -6,7 +6,7 @@
 
 use super::ShardManager;
 use super::brokers::{DIAL_TIME_MAX, Search};
-use crate::forwarding::{HOPS_MAX, Upstream, await_death, serve_client, unframed};
+use crate::forwarding::{HOPS_MAX, Upstream, await_death, monitor_source, serve_client, unframed};
 use crate::member::coordinator::{Coordinator, dial_member};
 use base::{DB_COUNT, DbId};
 use config::Port;
@@ -63,7 +63,7 @@ pub async fn forward_to_shard(
         {
             drop((state, input));
             client.set_forwarded(true);
-            unframed::relay(await_recall(&server, shard, node, protocol), &mut socket, upstream).await;
+            unframed::relay(await_recall(&server, shard, node, protocol), &mut socket, upstream, protocol).await;
             socket.close().await;
             return Ok(());
         }
@@ -113,7 +113,8 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream, source:
     stream.write_u8(u8::from(server.is_some())).await?;
     stream.flush().await?;
     let Some((server, epoch)) = server.zip(epoch) else { return Ok(()) };
-    let (forwarded, port) = ForwardedClient::read(&mut stream).await?;
+    let (mut forwarded, port) = ForwardedClient::read(&mut stream).await?;
+    forwarded.node = monitor_source(&coordinator.server, source);
     if !matches!(port, Port::Amqp | Port::Gearman) {
         return Err(io::ErrorKind::InvalidData.into());
     }

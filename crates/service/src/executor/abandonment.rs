@@ -9,6 +9,8 @@
 //!
 //! A client such as `nc` closes only its sending side, and then waits for the replies. That looks the same, hence the second.
 //!
+//! A freeze of this process counts as such a wait ([`net::freeze`]). Protocols other than RESP then end the connection themselves.
+//!
 //! Deliberately not here: CLIENT PAUSE and blocking commands on the client's own node, which end at once (`waits.rs`). Executors that
 //! are pinned to a shard, as for AMQP and gearman, whose clients need not wait for a reply.
 //!
@@ -142,6 +144,26 @@ impl Executor {
         if GRACE <= time && !self.is_pinned {
             self.is_abandoned |= has_closed(transport).await;
         }
+    }
+
+    /// As [`Executor::note_wait`], for the time in the socket while this process was frozen. The timer must have been started
+    /// after the commands were read.
+    #[inline]
+    pub(crate) fn note_freeze(&mut self) {
+        if net::freeze::has_left(self.client.descriptor(), self.clock_ns()) {
+            self.is_abandoned = true;
+        }
+    }
+
+    /// Whether the client has left while this process was frozen, or the node that forwards it without frames. That node cannot
+    /// tell which requests are harmful, so it sends all of them, and then the close.
+    pub async fn has_left_in_freeze(&mut self, transport: &mut dyn Transport) -> bool {
+        let Some(node) = self.session.client_node.as_deref().filter(|node| node.is_silent()) else {
+            return crate::socket::has_left_in_freeze(&self.client);
+        };
+        // If it stays silent, the request was sent before the freeze.
+        _ = Box::pin(tokio::time::timeout(GRACE, self.server.shards().await_silent(Some(node), false))).await;
+        has_closed(transport).await
     }
 
     /// Leaves a wait since `since_ns` to the next [`Executor::note_gate_wait`].

@@ -216,7 +216,7 @@ impl<'c> Callee<'c> {
     }
 
     async fn run_commands(&mut self, call: &Call, commands: &[u8]) -> Outcome {
-        let Callee { executor, caller, ranges, .. } = self;
+        let Callee { executor, caller, ranges, link } = self;
         let mut reader = Reader::new(commands);
         let mut moment = executor.moment();
         let mut has_read_ahead = false;
@@ -239,7 +239,9 @@ impl<'c> Callee<'c> {
             previous = resolved.as_ref().ok().copied();
             let was_open = executor.is_in_transaction();
             // A blocking command is canceled as soon as its client half-closes, but still takes what is there.
-            if !was_open && !previous.is_some_and(|row| row.spec.flags.has(Flags::BLOCKING)) && caller.is_canceled() {
+            if previous.is_some_and(|row| row.spec.flags.has(Flags::BLOCKING)) {
+                executor.session.client_node = link.node.map(|node| executor.server.router().monitor_node(node));
+            } else if !was_open && caller.is_canceled() {
                 return Outcome::Refused;
             }
             let opens = !was_open && previous.is_some_and(|row| row.spec.route.state == State::Transaction);

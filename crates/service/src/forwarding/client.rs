@@ -20,6 +20,7 @@ use config::Port;
 use config::redact::UserData;
 use engine::level::Level;
 use engine::session::ReplyMode;
+use engine::waiting::ClientNode;
 use engine::{DebugMode, Session};
 use net::link::put_part;
 use std::io;
@@ -159,6 +160,8 @@ pub struct ForwardedClient {
     /// Address, user, name, library, library version, and the bytes that the client has sent and has no answer to yet.
     parts: [Vec<u8>; 6],
     framed: FramedFields,
+    /// The node that has forwarded it. This is not sent.
+    pub node: Option<Arc<ClientNode>>,
 }
 
 /// What is sent only on a connection with frames.
@@ -211,6 +214,7 @@ impl ForwardedClient {
                 loan: session.loan.clone(),
                 local_address: client.local_address().as_bytes().to_vec(),
             },
+            node: session.client_node.clone(),
         }
     }
 
@@ -291,7 +295,7 @@ impl ForwardedClient {
         }
         let replies = reply_mode(replies).ok_or(io::ErrorKind::InvalidData)?;
         let framed = FramedFields::default();
-        Ok((ForwardedClient { hops, flags, db, is_resp3: protocol == 3, replies, parts, framed }, port))
+        Ok((ForwardedClient { hops, flags, db, is_resp3: protocol == 3, replies, parts, framed, node: None }, port))
     }
 
     /// As [`ForwardedClient::read`], for a connection with frames.
@@ -319,8 +323,9 @@ impl ForwardedClient {
         parse_address(&self.parts[0])
     }
 
-    /// Gives a session the address and the TLS state that the client has on its first node.
+    /// Gives a session the client's first node, and the address and the TLS state that the client has there.
     pub(crate) fn describe_peer(&self, session: &mut Session) {
+        session.client_node.clone_from(&self.node);
         session.address = Some(String::from_utf8_lossy(&self.parts[0]).into());
         session.is_secure = self.framed.is_secure;
     }
@@ -450,8 +455,16 @@ mod tests {
             [&b"10.0.0.9:4000"[..], b"ann", b"", b"redis-py", b"6.1", b"*1\r\n$4\r\nPING\r\n"].map(<[u8]>::to_vec);
         let flags = AUTHENTICATED | READONLY;
         let framed = FramedFields::default();
-        let forwarded =
-            ForwardedClient { hops: 1, flags, db: 3, is_resp3: true, replies: ReplyMode::Off, parts, framed };
+        let forwarded = ForwardedClient {
+            hops: 1,
+            flags,
+            db: 3,
+            is_resp3: true,
+            replies: ReplyMode::Off,
+            parts,
+            framed,
+            node: None,
+        };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut sender = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut receiver, _) = listener.accept().await.unwrap();

@@ -32,6 +32,7 @@ use engine::acl::catalog::Rows;
 use engine::footprint::Kinds;
 use engine::messages::channels::Receiver;
 use engine::transaction::Transaction;
+use engine::waiting::ClientNode;
 use node::cluster::LeaderEpoch;
 use parking_lot::{Mutex, RwLock};
 use sharding::ShardMap;
@@ -74,7 +75,7 @@ pub struct Shards {
     main: OnceLock<Weak<Server>>,
     /// The servers of the open replicas, without that of shard 0.
     others: RwLock<BTreeMap<u32, Arc<Server>>>,
-    /// Changes with the map, and with the leader of any shard.
+    /// Changes with the map, with the leader of any shard, and with the silence of a [`ClientNode`].
     pub changes: watch::Sender<()>,
     /// Wakes the task that opens the replicas of this node and reports on them.
     pub wake: Notify,
@@ -142,6 +143,12 @@ impl Shards {
     /// A receiver that is notified when the map or the leader of a shard changes.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
+    }
+
+    /// Waits until [`ClientNode::is_silent`] has this value. `None` stands for this node, which is never silent.
+    pub async fn await_silent(&self, node: Option<&ClientNode>, is_silent: bool) {
+        let has_value = |(): &()| node.is_some_and(ClientNode::is_silent) == is_silent;
+        self.subscribe().wait_for(has_value).await.map(drop).expect("the sender lives as long as the map");
     }
 
     /// Records the server of shard 0.

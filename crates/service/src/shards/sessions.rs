@@ -53,6 +53,7 @@ impl Relayed {
     pub fn executor(&self, protocol: &str) -> Executor {
         let mut executor = Executor::new(Arc::clone(&self.server), Arc::clone(&self.client), protocol).pinned();
         self.login.apply_login(&self.server, executor.session());
+        executor.session().client_node.clone_from(&self.login.node);
         executor.update_registry();
         executor
     }

@@ -37,6 +37,12 @@ fn role_of(frame: &Frame<'_>) -> Role {
     }
 }
 
+/// Whether a frame of a client that has left could undo a later change, or take messages: it is a method on an exchange or a
+/// queue, basic.consume or basic.get.
+pub fn is_harmful_if_late(frame: &Frame<'_>) -> bool {
+    matches!((frame.kind, frame.payload), (FrameKind::Method, [0, 40 | 50, ..] | [0, 60, 0, 20 | 70, ..]))
+}
+
 struct KeptFrame {
     channel: u16,
     /// The offset after it.
@@ -88,15 +94,17 @@ impl Backlog {
         self.unstored.iter().all(|(_, first)| self.forgotten < *first)
     }
 
-    /// Drops the unsent input from its first method on an exchange or a queue on.
-    pub fn drop_from_first_change(&mut self) {
+    /// Drops the unsent input from the first frame on that [is harmful if late](is_harmful_if_late). Returns whether there is one.
+    pub fn drop_from_first_change(&mut self) -> bool {
         let mut end = self.sent_bytes;
-        while let Ok(Some((frame, bytes))) = amqp::read(&self.input[end..], self.frame_bytes_max)
-            && !matches!((frame.kind, frame.payload), (FrameKind::Method, [0, 40 | 50, ..]))
-        {
+        while let Ok(Some((frame, bytes))) = amqp::read(&self.input[end..], self.frame_bytes_max) {
+            if is_harmful_if_late(&frame) {
+                self.input.truncate(end);
+                return true;
+            }
             end += bytes;
         }
-        self.input.truncate(end);
+        false
     }
 
     /// Whether more may be read from the client.

@@ -24,7 +24,7 @@
 //! - A client sees only the output of complete reports. So the mirror is the state that the client knows.
 //! - At most one session of a connection writes at a time.
 
-mod backlog;
+pub(crate) mod backlog;
 pub(crate) mod link;
 pub(crate) mod mirror;
 pub(crate) mod relay;

@@ -21,7 +21,7 @@ use service::Server;
 use service::executor::BoxFuture;
 use service::forwarding::client::ForwardedClient;
 use service::protocol::{Leader, LinkStream, Relayed};
-use service::socket::{Socket, Unsent};
+use service::socket::{Socket, Unsent, has_left_in_freeze};
 use std::future::pending;
 use std::ops::ControlFlow;
 use std::pin::pin;
@@ -295,7 +295,11 @@ impl Relay {
         match exchanged {
             None => return self.tick(),
             Some(Ok(0)) => {}
-            Some(Ok(_)) => self.unheard = Duration::ZERO,
+            Some(Ok(_)) => {
+                self.unheard = Duration::ZERO;
+                self.is_client_gone |=
+                    has_left_in_freeze(self.socket.client()) && self.backlog.drop_from_first_change();
+            }
             Some(Err(_)) => self.is_client_gone = true,
         }
         Ok(())

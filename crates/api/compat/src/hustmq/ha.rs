@@ -267,6 +267,12 @@ async fn wait_for_message(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
             return Ok(());
         };
         let left = ends.saturating_duration_since(Instant::now());
+        let node = ctx.executor.session().client_node.clone();
+        let turn = async {
+            let turn = turn.await;
+            server.shards().await_silent(node.as_deref(), false).await;
+            turn
+        };
         if ctx.executor.wait_for(ctx.socket, left, turn).await?.is_none_or(|turn| turn.is_err()) {
             refuse(ctx);
             return Ok(());
@@ -315,6 +321,7 @@ async fn call(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
         refuse(ctx);
         return Ok(());
     }
+    service::socket::await_recovery().await;
     let Some(mut called) = ctx.shared.tasks.call(&queue, ctx.arguments.body()) else {
         refuse(ctx);
         return Ok(());
@@ -362,12 +369,28 @@ async fn serve(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
         return Ok(());
     }
     let wants = move |queue: &[u8]| name.as_ref().is_none_or(|name| name == queue) && may_take(queue);
-    let Some(claim) = tasks.claim(wants) else {
+    let Some(mut claim) = tasks.claim(wants.clone()) else {
         refuse(ctx);
         return Ok(());
     };
-    match ctx.executor.wait_for(ctx.socket, limit, claim).await? {
-        Some(Ok(task)) => {
+    let server = Arc::clone(ctx.executor.server());
+    let node = ctx.executor.session().client_node.clone();
+    let claimed = async {
+        loop {
+            tokio::select! {
+                biased;
+                task = &mut claim => return task.ok(),
+                () = server.shards().await_silent(node.as_deref(), true) => claim.close(),
+            }
+            if let Ok(task) = claim.try_recv() {
+                return Some(task);
+            }
+            server.shards().await_silent(node.as_deref(), false).await;
+            claim = tasks.claim(wants.clone())?;
+        }
+    };
+    match ctx.executor.wait_for(ctx.socket, limit, claimed).await? {
+        Some(Some(task)) => {
             let response = ctx.response.header("Queue", task.queue).header("Token", task.token.to_string());
             *response.header("Content-Type", "text/plain").body() = task.arguments;
         }

@@ -1,6 +1,6 @@
 //! The connection to the leader that the forwarded RESP clients of a node share. Each has a channel of it (ADR 0046).
 
-use crate::forwarding::{Upstream, serve_client};
+use crate::forwarding::{Upstream, monitor_source, serve_client};
 use crate::member::coordinator::Coordinator;
 use crate::member::shared_connection::SharedConnection;
 use config::Port;
@@ -30,12 +30,13 @@ pub(super) async fn open(
 }
 
 /// Serves the clients of a connection that another node has opened.
-pub(crate) async fn serve(coordinator: &Coordinator, stream: Stream) -> io::Result<()> {
-    let upstream = Upstream::of(&stream, None)?;
+pub(crate) async fn serve(coordinator: &Coordinator, stream: Stream, source: Option<MemberId>) -> io::Result<()> {
+    let upstream = Upstream::of(&stream, source)?;
     let accept = |mut channel| {
         let server = Arc::clone(&coordinator.server);
         net::tasks::spawn(async move {
-            if let Ok((forwarded, Port::Resp)) = ForwardedClient::read_framed(&mut channel).await {
+            if let Ok((mut forwarded, Port::Resp)) = ForwardedClient::read_framed(&mut channel).await {
+                forwarded.node = monitor_source(&server, source);
                 let stream = Stream::Forwarded(Box::new(ForwardedStream::new(Stream::Channel(channel))));
                 serve_client(server, stream, upstream, forwarded, (Port::Resp, false), std::future::pending()).await;
             }
