@@ -5,17 +5,12 @@ import os
 
 import pytest
 
-from tests.harness import Closed, Refused
-from tests.harness.server import Server
+from tests.harness import Closed, Refused, wait_until
+from tests.harness.confined import Mapped
 
 pytestmark = [pytest.mark.long, pytest.mark.serial]
 
 ADD_JOBS = "for i = 1, 5000 do redis.call('ADDJOB', KEYS[1], 'body', 0) end"
-
-
-class Mapped(Server):
-    def command(self):
-        return ["prlimit", f"--data={256 << 20}", *super().command()]
 
 
 def test_a_large_pop_from_a_set_of_small_members_fits_or_changes_nothing(start_server):
@@ -48,3 +43,16 @@ def test_a_transaction_beyond_the_output_limit_is_undone_if_a_write_does_not_fit
         with contextlib.suppress(Closed):
             client.pipeline([("MULTI",), *steps, ("EXEC",)])
     assert (server.call("STRLEN", "source"), server.call("EXISTS", "done")) == (120_000_000, 0)
+
+
+def test_memory_that_was_freed_serves_large_commands_again(start_server):
+    server, piece = start_server(kind=Mapped, sync="os"), os.urandom(100_000)
+    add_delayed = "for i = 1, 5000 do redis.call('ADDJOB', KEYS[1], 'body', 0, 'DELAY', 100000) end"
+    with server.connect() as client:
+        replies = (client.call("EVAL", add_delayed, 1, "k") for _ in range(1000))
+        assert "OOM" in str(next(filter(None, replies), None))
+        assert client.call("FLUSHALL") == b"OK"
+        wait_until(lambda: client.call("SET", "string", "") == b"OK", "writes resume")
+        for _ in range(600):
+            assert not isinstance(client.call("APPEND", "string", piece), Refused)
+        wait_until(lambda: client.call("GETDEL", "string") == piece * 600, "the reply fits", timeout=20)

@@ -360,7 +360,12 @@ impl Dispatcher<'_> {
                 return Err(end);
             }
         }
-        let Ok((node, Answer { version: Some(version), term, .. })) = called else { return Ok(()) };
+        let Ok((node, Answer { version: Some(version), term, replies, .. })) = called else { return Ok(()) };
+        if budget::UNCOUNTED_BYTES_MAX < replies.len() {
+            // As for a write on this node, the client gets time to read the reply, even beyond `maxmemory-clients`.
+            self.executor.scratch.memory.reservation().protect(true);
+            self.executor.scratch.memory.count(replies.len());
+        }
         self.executor.session.written_version = *version;
         let routing = self.executor.routing.get_or_insert_default();
         routing.write_count += 1;

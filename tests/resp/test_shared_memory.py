@@ -1,0 +1,77 @@
+"""Memory that several commands use together: that of concurrent commands, of removed values, of scripts, and of the leases of jobs."""
+
+import functools
+import os
+
+import pytest
+
+from tests.harness import Refused
+from tests.harness.confined import HAS_NAMESPACES, Confined, Mapped, enforced
+from tests.harness.threads import run_threads
+
+pytestmark = [pytest.mark.long, pytest.mark.serial]
+
+
+def is_out_of_memory(reply):
+    return isinstance(reply, Refused) and "OOM" in str(reply)
+
+
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+def test_large_commands_at_once_do_not_take_the_same_memory(start_server):
+    server = start_server("--compression none --maxmemory 24mb", kind=Confined, group_bytes=256 << 20, sync="os")
+    # The reply for one of these paged strings fits, but not that for two. They are in different partitions.
+    keys, piece, count = ["a", "b", "c"], os.urandom(100_000), 1300
+
+    def take(key):
+        reply = server.call("GETEX", key, "PERSIST")
+        assert is_out_of_memory(reply) or len(reply) == count * len(piece)
+        return not isinstance(reply, Refused)
+
+    with enforced(server, server.group_bytes), server.connect() as client:
+        for key in keys:
+            assert [client.call("APPEND", key, piece) for _ in range(count)][-1] == count * len(piece)
+        rounds = [run_threads(*(functools.partial(take, key) for key in keys)) for _ in range(5)]
+    assert any(rounds[0]), "the commands do not all refuse each other"
+
+
+def test_removed_values_that_wait_to_be_freed_have_a_limit(start_server):
+    # Values may take 32 MiB, so the limit is at its minimum of 4 MiB. Each set takes more than 200 KB.
+    server, count = start_server(kind=Mapped, sync="os"), 100
+    with server.connect() as client:
+        for key in range(count):
+            assert client.call("SADD", key, *(f"member:{number:012}" for number in range(5000))) == 5000
+        replies = client.pipeline([*(("UNLINK", key) for key in range(count)), ("INFO", "memory")])
+    fields = dict(line.split(":", 1) for line in replies.pop().decode().splitlines() if ":" in line)
+    assert replies == [1] * count
+    assert int(fields["lazyfree_pending_objects"]) <= (4 << 20) // 200_000 + 1
+
+
+def test_a_script_keeps_no_memory_for_a_large_reply_that_it_has_read(server):
+    length = 64 << 20
+    assert server.call("SET", "k", os.urandom(length)) == b"OK"
+    # The journal then has no copy of it.
+    assert server.call("SAVE") == b"OK"
+    before_bytes = server.rss_bytes("RssAnon")
+    assert server.call("EVAL", "return #redis.call('GET', KEYS[1])", 1, "k") == length
+    assert server.rss_bytes("RssAnon") < before_bytes + length // 2
+
+
+@pytest.mark.parametrize(
+    "take",
+    [("GETJOB", "NOHANG", "COUNT", 1000, "WORKER", "w" * 100, "FROM", "k"), ("AMQP", "TAKE", "w" * 100, 0, 1 << 20, "k", 1000)],
+    ids=lambda take: take[0],
+)
+def test_leases_are_refused_before_they_exhaust_the_process(start_server, take):
+    server, count = start_server(kind=Mapped, sync="os"), 1_200_000
+    add = "for i = 1, 5000 do redis.call('ADDJOB', KEYS[1], 'body', 0, 'RETRY', 3600) end"
+    with server.connect() as client:
+        assert {client.call("EVAL", add, 1, "k") for _ in range(count // 5000)} == {None}
+        assert not isinstance(client.call("ADDJOB", "other", "body", 0), Refused)
+        while isinstance(reply := client.call(*take), list):
+            pass
+        assert is_out_of_memory(reply)
+        waiting_count = client.call("QLEN", "k")
+        assert 0 < waiting_count < count - 100_000
+        assert len(client.call("GETJOB", "FROM", "other")) == 1, "a queue without leases can be drained"
+        assert len(client.call("GETJOB", "NOACK", "COUNT", 10, "FROM", "k")) == 10
+        assert client.call("QLEN", "k") == waiting_count - 10
