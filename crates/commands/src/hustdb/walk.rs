@@ -21,11 +21,13 @@ use super::cursor::{Cursor, Element, Start, order_of, rank_after};
 use crate::hustdb::{DBS, DONE, NO_TABLE, Place, READ, REFUSED, is_table, place, score_text, version_of_revision};
 use base::number::format_i64;
 use base::{PartitionId, TimeMs};
+use budget::Growth;
 use engine::acl::ReadableKeys;
 use engine::bounds::PAGE_BYTES_MAX;
 use engine::bounds::TABLES_MAX;
 use engine::call::{Call, Flow};
 use engine::error::Error;
+use engine::room::{EXHAUSTED, MEMBER_BYTES};
 use engine::route::{Dispatch, Merge, Route};
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{Dbs, Touches};
@@ -134,6 +136,11 @@ struct Page {
     /// The last item, if a cursor was requested.
     last: Option<Cursor>,
     is_stale: bool,
+    /// The memory of the items. That of a small one is several times its text.
+    memory_bytes: usize,
+    growth: Growth,
+    /// The process has no memory for the next item.
+    is_refused: bool,
 }
 
 impl Page {
@@ -150,7 +157,13 @@ impl Page {
     }
 
     fn is_full(&self) -> bool {
-        self.is_stale || self.items.len() >= self.count || PAGE_BYTES_MAX <= self.bytes
+        self.is_stale || self.is_refused || self.items.len() >= self.count || PAGE_BYTES_MAX <= self.bytes
+    }
+
+    /// Whether the process has memory for `bytes` beside the items. If not, the page is refused.
+    fn has_room(&mut self, bytes: usize) -> bool {
+        self.is_refused = self.is_refused || !self.growth.allows(self.memory_bytes + bytes);
+        !self.is_refused
     }
 
     /// Adds the next matching item, or skips it if it comes before the page.
@@ -159,8 +172,14 @@ impl Page {
             self.skip -= 1;
         } else if !self.is_full() {
             let item = make();
-            self.bytes += item.name.len() + item.value.as_ref().map_or(0, Vec::len);
-            self.items.push(item);
+            let text_bytes = item.name.len() + item.value.as_ref().map_or(0, Vec::len);
+            let table_bytes = item.table.as_ref().map_or(0, |(name, _)| name.len());
+            let memory_bytes = text_bytes + table_bytes + size_of::<PageItem>() + MEMBER_BYTES;
+            if self.has_room(memory_bytes) {
+                self.bytes += text_bytes;
+                self.memory_bytes += memory_bytes;
+                self.items.push(item);
+            }
         }
     }
 
@@ -209,6 +228,9 @@ fn page_args(call: &Call<'_>, from: usize) -> Result<Option<Page>, Error> {
         after: None,
         last: None,
         is_stale: false,
+        memory_bytes: 0,
+        growth: Growth::default(),
+        is_refused: false,
     }))
 }
 
@@ -218,9 +240,12 @@ fn reply_status(call: &mut Call<'_>, status: i64) -> Flow {
     Flow::Done
 }
 
-fn reply_page(call: &mut Call<'_>, page: &Page) -> Flow {
+fn reply_page(call: &mut Call<'_>, page: &Page) -> Result<Flow, Error> {
+    if page.is_refused {
+        return Err(EXHAUSTED);
+    }
     if page.is_stale {
-        return reply_status(call, STALE.into());
+        return Ok(reply_status(call, STALE.into()));
     }
     // In a spread database, the listing of a file continues in the next shard.
     let is_partial = page.file.is_some() && call.session.expected_share.is_some();
@@ -233,7 +258,7 @@ fn reply_page(call: &mut Call<'_>, page: &Page) -> Flow {
     if is_partial {
         call.reply.integer(page.skip as i64);
     }
-    Flow::Done
+    Ok(Flow::Done)
 }
 
 /// A walk over everything that has stopped to read spilled values.
@@ -463,7 +488,7 @@ fn elements(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Ok(reply_status(call, NO_TABLE));
     }
     if wanted.is_empty() {
-        return Ok(reply_page(call, &page));
+        return reply_page(call, &page);
     }
     call.tx.want(wanted);
     Err(Error::Spilled)
@@ -481,7 +506,7 @@ fn items(call: &mut Call<'_>) -> Result<Flow, Error> {
     let Findings::Items(page) = walk(call, Findings::Items(page))? else {
         unreachable!("a walk finds what its own command looks for")
     };
-    Ok(reply_page(call, &page))
+    reply_page(call, &page)
 }
 
 /// A database of a partition, and which of its entries have expired.
@@ -538,6 +563,15 @@ impl Page {
 
     fn walk_pair(&mut self, entry: &EntryRef<'_>) {
         if !self.has(entry.key()) {
+            return;
+        }
+        let copied_bytes = match entry.stored() {
+            Stored::Boxed(Value::Bytes(bytes)) => bytes.len(),
+            // Its pages are read, too.
+            Stored::Boxed(Value::PagedBytes(string)) => 2 * string.length(),
+            _ => 0,
+        };
+        if self.has_values && self.skip == 0 && !self.has_room(copied_bytes) {
             return;
         }
         let value = match entry.stored() {

@@ -792,13 +792,14 @@ fn leases(call: &mut Call<'_>) -> Result<Flow, Error> {
     let leased = queue.into_iter().flat_map(|queue| {
         queue.jobs(None).filter(|job| matches!(job.state, JobState::Leased(_))).take(queue.leased_count())
     });
-    let jobs: Vec<Job<'_>> = leased.filter(|job| job.state == JobState::Leased(None)).collect();
-    call.reply.array(3 * jobs.len());
-    for job in jobs {
+    let (start, mut count) = (call.reply.mark(), 0);
+    for job in leased.filter(|job| job.state == JobState::Leased(None)) {
+        count += 3;
         call.reply.bulk(&job.number.id(key));
         call.reply.integer(job.attempts() as i64);
         call.reply.bulk(job.record.map(|record| &*record.worker).unwrap_or_default());
     }
+    call.reply.array_since(start, count);
     Ok(Flow::Done)
 }
 
