@@ -141,6 +141,13 @@ fn a_client_may_disconnect_at_any_step_and_write_again() {
     run(1, [Role::Bystander, Role::FirstLeader].map(|entry| at_each_step(Fault::Disconnect, (entry, entry))));
 }
 
+#[test]
+fn the_node_of_a_client_may_freeze_at_any_step_while_the_client_writes_elsewhere() {
+    let frozen = |entry| at_each_step(Fault::Freeze, (entry, entry));
+    let in_whole_database = Round { operations: WHOLE_OPERATIONS, ..frozen(Role::Bystander) };
+    run(1, [frozen(Role::Bystander), frozen(Role::FirstLeader), in_whole_database]);
+}
+
 /// Each operation has rounds of its own. The uncommitted rows of one transaction would make the steps of all others wait.
 #[test]
 fn a_leader_may_lose_its_last_writes_at_any_step() {

@@ -76,6 +76,8 @@ pub enum Fault {
     ResetLink,
     /// No node fails. The clients of the held requests disconnect, and write again on new connections.
     Disconnect,
+    /// As `Pause`, for the clients' node. Meanwhile its clients disconnect, and write again through another node.
+    Freeze,
 }
 
 impl Fault {
@@ -238,7 +240,7 @@ impl Round {
         let victim = nodes[self.victim as usize];
         let survivor = if self.fault == Fault::CrashTwice { entry } else { (victim + 1) % NODE_COUNT };
         let cases = self.prepare_cases(cluster, entry).await;
-        if self.fault == Fault::Disconnect {
+        if matches!(self.fault, Fault::Disconnect | Fault::Freeze) {
             self.disconnect(cluster, entry, &cases).await;
             return ReceiptCheck::NotApplicable;
         }
@@ -329,16 +331,30 @@ impl Round {
     async fn disconnect(&self, cluster: &Cluster, entry: usize, cases: &[Arc<Case>]) {
         let begun = now();
         let held = self.hold_requests(cluster, entry, cases).await;
+        let is_frozen = self.fault == Fault::Freeze;
+        if is_frozen {
+            cluster.world.links.set_around(entry, State::Held);
+            cluster.world.steps.release(Some(entry));
+            cluster.set_election_timeout(ELECTION_TIMEOUT);
+        }
         for request in &held {
             request.task.abort();
         }
         sleep(CANCEL_WAIT).await;
         let ended = now();
+        let next_entry = if is_frozen { (entry + 1) % NODE_COUNT } else { entry };
+        if is_frozen {
+            self.await_service(cases, &cluster.dialer(next_entry)).await;
+        }
         let mut rivals = Vec::new();
         for case in cases {
-            rivals.push(Request::start(cluster, entry, case, RIVALS.iter().collect(), None).await);
+            rivals.push(Request::start(cluster, next_entry, case, RIVALS.iter().collect(), None).await);
         }
         await_quiet(cluster, &rivals).await;
+        if is_frozen {
+            self.finish(std::mem::take(&mut rivals)).await;
+            cluster.world.links.set_around(entry, State::Open);
+        }
         cluster.world.steps.release(None);
         self.finish(rivals).await;
         let dialer = cluster.dialer(entry);
@@ -504,7 +520,7 @@ impl Round {
                 world.steps.release(None);
                 return cluster.stop(victim).await;
             }
-            Fault::Disconnect => unreachable!("no node fails"),
+            Fault::Disconnect | Fault::Freeze => unreachable!("`disconnect` runs these rounds"),
         }
         cluster.set_election_timeout(ELECTION_TIMEOUT);
     }
@@ -532,7 +548,7 @@ impl Round {
             }
             Fault::Crash | Fault::LoseWrites | Fault::CrashTwice => cluster.revive(victim).await,
             Fault::Stop => cluster.start_node(victim),
-            Fault::Disconnect => unreachable!("no node fails"),
+            Fault::Disconnect | Fault::Freeze => unreachable!("`disconnect` runs these rounds"),
         }
     }
 
