@@ -317,25 +317,25 @@ class CeleryOnRedis(Celery):
 
 
 class PikaChannel:
-    """The loop that a user of pika must write: after code 320, it reconnects and repeats the interrupted work."""
+    """The loop that a user of pika must write: when its node stops, it reconnects and repeats the interrupted work."""
 
     def __init__(self, application: Application, prepare: Callable[[BlockingChannel], None]) -> None:
         self._application, self._prepare = application, prepare
         self._channel: BlockingChannel | None = None
 
     def run(self, work: Callable[[BlockingChannel], None]) -> None:
-        """Calls `work` until it has returned. A connection that ends in any other way counts as an error."""
+        """Calls `work` until it has returned."""
         while True:
             try:
                 work(self._channel or self._open())
                 return
-            except pika.exceptions.AMQPConnectionError as error:
-                is_forced = isinstance(error, pika.exceptions.ConnectionClosedByBroker)
-                if not (is_forced and error.args[0] == CONNECTION_FORCED):
-                    if self._channel is None:
-                        raise
-                    self._application.note_error(repr(error))
-                self._channel = None
+            except pika.exceptions.ConnectionClosedByBroker as error:
+                if error.reply_code != CONNECTION_FORCED:
+                    raise
+            except pika.exceptions.StreamLostError:
+                # If the node has closed an idle connection, a large write fails before pika has read the code.
+                pass
+            self._channel = None
 
     def _open(self) -> BlockingChannel:
         channel = connect_pika(self._application.site).channel()
@@ -368,7 +368,9 @@ class Pika(Application):
         def consume(channel: BlockingChannel) -> None:
             for delivery, _, body in channel.consume(self.name, inactivity_timeout=0.2):
                 if delivery and delivery.delivery_tag and body:
-                    self._received.append(label_of(body))
+                    if (label := label_of(body)) in self._received:
+                        self.note_error(f"{label} was {'delivered' if delivery.redelivered else 'stored'} twice")
+                    self._received.append(label)
                     channel.basic_ack(delivery.delivery_tag)
                 elif is_over.is_set():
                     return
