@@ -226,11 +226,11 @@ mod tests {
         assert!(raise_promise(first.0, 70, 0, &measure), "its own promise does not count against a command");
         let second = ask(30).unwrap();
 
-        let raising = std::thread::spawn(move || raise_promise(second.0, 60, 0, &measure));
+        let raising = std::thread::spawn(move || raise_promise(second.0, 60, 0, &measure).then_some(second));
         wait_for_waiter();
         assert!(!raise_promise(first.0, 90, 0, &measure), "two commands do not wait for each other");
         drop(first);
-        assert!(raising.join().unwrap());
+        assert!(raising.join().unwrap().is_some());
         assert!(GRANTS.lock().is_empty());
     }
 }
