@@ -430,8 +430,12 @@ fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
         let Place::Here(db) = place(&mut call.tx, key, is_string) else { return Ok(Err(ABSENT)) };
         call.tx.set_db(db);
         let (version, ends) = (pair_version(call, key), key_end(call, key));
-        let body = call.tx.string(key)?.map(|value| value.bytes().to_vec());
-        Ok(Ok(ReadItem { version, body, ends }))
+        let limit = call.result_limit();
+        let body = call.tx.string(key)?.map(|value| {
+            let bytes = value.bytes();
+            limit.ensure_memory(bytes.len()).map(|()| bytes.to_vec())
+        });
+        Ok(Ok(ReadItem { version, body: body.transpose()?, ends }))
     })
 }
 
