@@ -102,15 +102,18 @@ fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-/// Whether the process has memory for the [`payload`] of the value at `key`, unless that is a paged collection.
+/// Whether the process has memory for the [`payload`] of the value at `key`, apart from the pages of a collection.
 pub(super) fn ensure_payload_fits(call: &mut Call<'_>, key: &[u8]) -> Result<(), Error> {
     // A spilled value has no size yet.
     let assembled_bytes = match call.tx.peek_value(key)? {
         Some(Stored::Boxed(Value::PagedBytes(string))) => string.length(),
         Some(Stored::Boxed(Value::Bloom(filter))) => filter.shape().bytes() as usize,
+        // These count as paged while their elements still move into pages.
+        Some(Stored::Boxed(value @ Value::List(list))) if value.is_paged() => list.expanded_bytes(),
+        Some(Stored::Boxed(value @ Value::Stream(_))) if value.is_paged() => value.bytes(),
         _ => return call.ensure_copyable(key, usize::MAX, 1),
     };
-    // These are copied before they are encoded.
+    // These are copied before or after they are encoded.
     call.ensure_memory(2 * assembled_bytes)
 }
 
@@ -134,7 +137,13 @@ pub(super) fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
             rdb::dump_hash(&mut out, fields.iter().map(|field| (field.name, field.value, field.expires)));
         }
         Stored::Boxed(Value::List(list)) => {
-            rdb::dump_list(&mut out, |put| list.for_each(|element| put(&element.bytes())));
+            rdb::dump_list(&mut out, |put| {
+                list.for_each(|element| put(&element.bytes()));
+                if has_met_unreadable() {
+                    // The payload is discarded, but a list cannot be empty.
+                    put(b"");
+                }
+            });
         }
         Stored::Boxed(Value::Set(set)) => {
             let members: Vec<Member<'_>> = Some(set.iter().collect()).filter(|_| !has_met_unreadable())?;
