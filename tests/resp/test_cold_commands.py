@@ -167,11 +167,27 @@ def test_no_command_stops_the_process_at_a_damaged_page(start_server, name):
     refused_count = 0
     for example in [*kind.examples, *ANY_TYPE]:
         commands = [arguments for _, arguments in parse(example)]
-        for requests in [*([command] for command in commands), [("MULTI",), *commands, ("EXEC",)]]:
+        # The pages that a script needs are not read in advance.
+        scripts = [("EVAL", "return redis.call(unpack(ARGV))", 0, *command) for command in commands]
+        for requests in [*([command] for command in [*scripts, *commands]), [("MULTI",), *commands, ("EXEC",)]]:
             with server.connect() as client:
                 refused_count += DAMAGED in str(client.pipeline(requests)[-1])[:200]
     assert refused_count >= len(kind.examples) // 2
     assert server.call("SET", "other", 1) == b"OK"
+
+
+@pytest.mark.long
+def test_a_script_cannot_dump_a_list_whose_first_page_is_damaged(start_server):
+    server = load(start_server(f"--maxmemory {LIMIT_BYTES} --compression none"), TYPES["list"])
+    # The whole list would be refused for its size.
+    assert [server.call("LTRIM", "k", 1000, 1300), server.call("SAVE")] == [b"OK"] * 2
+    server.restart()
+    for path, content in contents(server.dir, "journal/*").items():
+        with path.open("r+b") as segment:
+            for found in re.finditer(rb"0000\d{5}:", content):
+                segment.seek(found.start())
+                segment.write(b"damage")
+    assert DAMAGED in str(server.call("EVAL", "return redis.call('DUMP', KEYS[1])", 1, "k"))
 
 
 # The following data is 17 times `maxmemory`, but never so small that it would fit the bound.
