@@ -4,7 +4,7 @@
 //!
 //! Invariants: only `create` creates anything. Every error says what to do next, if anything can be done.
 
-use crate::open::exit_of;
+use crate::exit_status::exit_of;
 use crate::redis_files;
 use config::exit::Exit;
 use config::shell_word;

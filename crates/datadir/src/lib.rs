@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`data_dir`], [`open`] | creates, locks and opens the directory; exit statuses |
+//! | [`data_dir`], [`open`], [`exit_status`] | creates, locks and opens the directory; exit statuses |
 //! | [`sizes`] | scales segments and reserves to the volume |
 //! | [`layout`], [`offline`] | where the replicas of further shards are; their rescue |
 //! | [`rescue`] | what the survivors of a lost majority have, and how they continue |
@@ -17,6 +17,7 @@
 pub mod backup;
 pub mod data_dir;
 pub mod exclusion;
+pub mod exit_status;
 pub mod files;
 pub mod incoming;
 pub mod layout;

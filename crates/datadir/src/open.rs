@@ -1,6 +1,7 @@
 //! Opening the data directory: options from settings, progress in the log, and the exit status if it fails.
 
 use crate::backup::{self, origin};
+use crate::exit_status::{exit_of, exit_of_journal};
 use crate::{data_dir, sizes};
 use config::exit::{self, Exit};
 use config::{SettingId, Settings, Source};
@@ -118,32 +119,6 @@ impl Progress for ProgressLog {
 
     fn journal(&self, done_bytes: u64, total_bytes: u64) {
         self.log("replaying the journal", done_bytes, total_bytes);
-    }
-}
-
-/// The exit status that says why a data directory could not be opened.
-pub fn exit_of(error: &OpenError) -> Exit {
-    match error {
-        OpenError::Lock(env::LockError::Held { .. }) => Exit::DataDirLocked,
-        OpenError::Lock(env::LockError::Io { .. })
-        | OpenError::Io { .. }
-        | OpenError::NoData { .. }
-        | OpenError::NoKeys => Exit::DataDirUnusable,
-        OpenError::Corrupt { .. } | OpenError::DamagedBackup { .. } | OpenError::HasPeers { .. } => Exit::DataCorrupt,
-        OpenError::Format { .. } | OpenError::Features { .. } => Exit::DataDirVersion,
-        OpenError::Journal(error) => exit_of_journal(error),
-    }
-}
-
-fn exit_of_journal(error: &journal::Error) -> Exit {
-    match error {
-        journal::Error::Corrupt { damage: journal::Damage::Unknown, .. } | journal::Error::FormatUnknown { .. } => {
-            Exit::DataDirVersion
-        }
-        journal::Error::Corrupt { .. } | journal::Error::Visitor { .. } => Exit::DataCorrupt,
-        journal::Error::SyncFailed { .. } | journal::Error::WriteFailed { .. } => Exit::SyncFailed,
-        journal::Error::ThreadEnded { .. } => Exit::Failed,
-        _ => Exit::DataDirUnusable,
     }
 }
 

@@ -1,6 +1,6 @@
 //! The errors of reading, verifying and restoring backups, and their exit statuses.
 
-use crate::open::exit_of;
+use crate::exit_status::exit_of;
 use config::exit::Exit;
 use node::OpenError;
 use std::path::{Path, PathBuf};

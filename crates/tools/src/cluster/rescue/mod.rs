@@ -52,7 +52,7 @@ pub(super) fn run(task: Rescue, settings: &Settings, out: &mut dyn Write) -> Exi
         Err(Error::Refused(why)) => super::failed(&why),
         Err(Error::Directory(error)) => {
             eprintln!("larder: {}", data_dir::describe_error(&error, &settings.data_dir()));
-            datadir::open::exit_of(&error)
+            datadir::exit_status::exit_of(&error)
         }
     }
 }
