@@ -136,20 +136,22 @@ fn has_room_to_grow(server: &Server, bytes: u64, capacity_bytes: u64, release_fr
     has_room
 }
 
-/// The memory that the answer of another node and its copies can take, if need be after spilling values. `None` if there is no limit.
-///
-/// Every call needs this, so it is a recent measurement. It reserves nothing: an answer is checked again when it arrives.
-pub(crate) fn answer_room_bytes(server: &Server) -> Option<usize> {
-    static BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
-    static VALID_UNTIL_NS: AtomicU64 = AtomicU64::new(0);
-    let now_ns = env::monotonic_ns();
-    if VALID_UNTIL_NS.load(Relaxed) <= now_ns {
-        let bytes = measure_answer_room(server).unwrap_or(u64::MAX);
-        let [shortest_ns, longest_ns] = ANSWER_ROOM_TIMES_NS;
-        BYTES.store(bytes, Relaxed);
-        VALID_UNTIL_NS.store(now_ns + (bytes / ANSWER_ROOM_BYTES_PER_NS).clamp(shortest_ns, longest_ns), Relaxed);
+impl Server {
+    /// The memory that the answer of another node and its copies can take, if need be after spilling values. `None` if there is no limit.
+    ///
+    /// Every call needs this, so it is a recent measurement. It reserves nothing: an answer is checked again when it arrives.
+    pub(crate) fn answer_room_bytes(&self) -> Option<usize> {
+        static BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
+        static VALID_UNTIL_NS: AtomicU64 = AtomicU64::new(0);
+        let now_ns = env::monotonic_ns();
+        if VALID_UNTIL_NS.load(Relaxed) <= now_ns {
+            let bytes = measure_answer_room(self).unwrap_or(u64::MAX);
+            let [shortest_ns, longest_ns] = ANSWER_ROOM_TIMES_NS;
+            BYTES.store(bytes, Relaxed);
+            VALID_UNTIL_NS.store(now_ns + (bytes / ANSWER_ROOM_BYTES_PER_NS).clamp(shortest_ns, longest_ns), Relaxed);
+        }
+        Some(BYTES.load(Relaxed)).filter(|bytes| *bytes != u64::MAX).map(|bytes| bytes as usize)
     }
-    Some(BYTES.load(Relaxed)).filter(|bytes| *bytes != u64::MAX).map(|bytes| bytes as usize)
 }
 
 /// The result is a little less than [`has_room_to_grow`] would grant, so that an answer of that size is not refused on arrival.

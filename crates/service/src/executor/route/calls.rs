@@ -1,11 +1,11 @@
 //! Makes the calls of a client, and decides how long those that were refused are repeated.
 
 use super::Dispatcher;
-use super::revocation::{await_answers, revoked_or};
 use super::scripts::call_with_scripts;
 use crate::executor::{Executor, NO_LEADER, Origin, root};
 use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
+use clients::Client;
 use clients::sent_writes::SentWrite;
 use engine::acl::Account;
 use engine::host::Unblock;
@@ -23,7 +23,7 @@ use routing::large::LargeCommand;
 use routing::site::{is_repeatable, publishes};
 use sharding::transactions::Kind;
 use std::future::pending;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -142,6 +142,36 @@ pub(super) fn cancel_of<'a>(call: &Call, abandoned: impl Future<Output = ()> + S
     if is_cancelable(call) { Box::pin(abandoned) } else { Box::pin(pending()) }
 }
 
+/// Returns when `sent` is revoked, or `other` is ready.
+async fn revoked_or(sent: Option<&SentWrite>, other: impl Future<Output = ()>) {
+    let revoked = async {
+        match sent {
+            Some(sent) => sent.revoked().await,
+            None => pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = revoked => {}
+        () = other => {}
+    }
+}
+
+/// Waits for the answers to calls, unless the client is killed. CLIENT KILL needs the outcome of a write, so that is still awaited.
+async fn await_answers<T>(
+    client: &Client,
+    sent: Option<&SentWrite>,
+    mut called: Pin<&mut impl Future<Output = T>>,
+) -> Result<T, End> {
+    match client.unless_aborted(called.as_mut()).await {
+        Some(called) => Ok(called),
+        None if sent.is_some_and(SentWrite::is_revoked) => {
+            Box::pin(timeout(LEADER_WAIT_MAX, called)).await.map_err(|_| End::Killed)
+        }
+        None => Err(End::Killed),
+    }
+}
+
 /// A user as [`Call::user`] names it.
 fn name_of(user: &Arc<Account>) -> &[u8] {
     match user.name() {
@@ -193,7 +223,7 @@ impl Dispatcher<'_> {
         call.may_block = flags.has(Flags::BLOCKING);
         // A reply is in the answer and in the output. Other protocols translate it, too.
         let copy_count = if self.executor.origin == Origin::Resp { 2 } else { 3 };
-        call.reply_bytes_max = crate::memory::answer_room_bytes(&self.executor.server).map(|bytes| bytes / copy_count);
+        call.reply_bytes_max = self.executor.server.answer_room_bytes().map(|bytes| bytes / copy_count);
     }
 
     /// A call with one command. `args` are those after its name.

@@ -13,7 +13,6 @@ use super::Dispatcher;
 use crate::executor::{Executor, Transport};
 use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
-use clients::Client;
 use clients::sent_writes::SentWrite;
 use engine::placement::Placement;
 use engine::run::{Moment, Resolved};
@@ -21,8 +20,6 @@ use engine::{Error, Flow, Scope};
 use journal::Position;
 use routing::call::Call;
 use sharding::transactions::Kind;
-use std::future::pending;
-use std::pin::Pin;
 use std::sync::Arc;
 use tokio::time::timeout;
 use wire::args::Args;
@@ -30,36 +27,6 @@ use wire::args::Args;
 /// Whether a call may change keys, and is not the rest of a transaction that is decided.
 fn begins_write(call: &Call) -> bool {
     call.leaves_receipts && call.step.as_ref().is_none_or(|step| step.request.kind != Kind::Apply)
-}
-
-/// Returns when `sent` is revoked, or `other` is ready.
-pub(super) async fn revoked_or(sent: Option<&SentWrite>, other: impl Future<Output = ()>) {
-    let revoked = async {
-        match sent {
-            Some(sent) => sent.revoked().await,
-            None => pending().await,
-        }
-    };
-    tokio::select! {
-        biased;
-        () = revoked => {}
-        () = other => {}
-    }
-}
-
-/// Waits for the answers to calls, unless the client is killed. CLIENT KILL needs the outcome of a write, so that is still awaited.
-pub(super) async fn await_answers<T>(
-    client: &Client,
-    sent: Option<&SentWrite>,
-    mut called: Pin<&mut impl Future<Output = T>>,
-) -> Result<T, End> {
-    match client.unless_aborted(called.as_mut()).await {
-        Some(called) => Ok(called),
-        None if sent.is_some_and(SentWrite::is_revoked) => {
-            Box::pin(timeout(LEADER_WAIT_MAX, called)).await.map_err(|_| End::Killed)
-        }
-        None => Err(End::Killed),
-    }
 }
 
 impl Executor {
