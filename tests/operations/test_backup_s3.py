@@ -497,7 +497,8 @@ def test_a_silent_bucket_does_not_delay_a_stop(start_server, start_cluster, prox
         for server in servers:
             server.process.terminate()
         assert [server.wait() for server in servers] == [0, 0]
-        assert time.monotonic() - begun < 20
+        # The drain waits five seconds for the backup, and the time for archiving begins after it.
+        assert time.monotonic() - begun < 25
     proxy.fault = lambda _: None
     servers[0].start()
     assert servers[0].stop() == 0

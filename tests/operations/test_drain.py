@@ -178,6 +178,30 @@ def test_waits_and_streams_over_http_end(stop):
         stop.finish()
 
 
+def test_an_http_pipeline_that_has_written_is_not_to_be_sent_again(stop):
+    pipeline = b'[["INCR", "a"], ["BLPOP", "list", "0"]]'
+    sent = Background(stop.node.http().request, "POST", "/v1/pipeline", pipeline)
+    wait_for_blocked(stop.node, 1)
+    stop.begin()
+    written, blocked = sent.result().json()
+    assert (written, blocked["error"].split()[0]) == ({"result": 1}, "TRYAGAIN")
+    stop.finish()
+
+
+@pytest.mark.long
+@pytest.mark.serial
+def test_an_s3_response_is_finished_after_the_timeout(start_server):
+    """The object is larger than the socket buffers, and the client reads it only after the signal."""
+    stop = Stop(start_server("--drain-timeout 0", **OPTIONS))
+    s3 = s3_client(stop.node.s3_port, host=stop.node.host)
+    s3.create_bucket(Bucket="bucket")
+    s3.put_object(Bucket="bucket", Key="object", Body=BODY * 16)
+    download = s3.get_object(Bucket="bucket", Key="object")["Body"]
+    stop.begin()
+    assert download.read() == BODY * 16
+    stop.finish()
+
+
 def close_code(wire):
     return struct.unpack_from(">H", wire.wait(amqp.CLOSE))[0]
 
@@ -211,6 +235,23 @@ def test_a_publisher_without_confirms_loses_nothing_before_it_sees_the_close(sto
     wire.socket.sendall(message[3:] + message + amqp.method(0, amqp.CLOSE_OK))
     stop.finish()
     assert stop.node.call("QLEN", "queue") == 2
+
+
+def test_a_consumer_can_acknowledge_what_it_has(stop):
+    wire = amqp.Wire(stop.node.amqp_port, host=stop.node.host)
+    wire.declare("queue")
+    wire.socket.sendall(amqp.message("queue", b"first") + amqp.message("queue", b"second"))
+    wire.consume("queue", prefetch=1)
+    wire.wait(amqp.DELIVER)
+    idle = amqp.Wire(stop.node.amqp_port, host=stop.node.host)
+    stop.begin()
+    assert close_code(idle) == 320
+    # A consumer with confirms gets no grace after the close.
+    wire.call(CONFIRM_SELECT, b"\0", CONFIRM_SELECT_OK)
+    wire.socket.sendall(amqp.method(1, amqp.ACK, struct.pack(">QB", 1, 0)))
+    assert close_code(wire) == 320
+    stop.finish()
+    wait_until(lambda: stop.node.call("QLEN", "queue") == 1, "only the second message waits")
 
 
 def test_a_gearman_job_that_is_arriving_is_stored_only_if_it_is_answered(stop):
@@ -263,3 +304,16 @@ def test_busy_pipelines_and_transactions_run_exactly_if_they_are_answered(start_
         cluster.wait_until_whole()
         for keys, client in zip(groups, clients, strict=True):
             assert [int(node.call("GET", key)) for key in keys] == [client.result()] * len(keys)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("asked", ["itself", "the leader"])
+def test_a_node_drains_before_it_is_removed(start_cluster, asked):
+    cluster = start_cluster(NO_TIMEOUT)
+    leader, leaving = cluster.leader(), cluster.follower()
+    keys = [f"key:{number}" for number in range(10)]
+    client = Background(count_until_closed, leaving.connect(), keys, list)
+    wait_until(lambda: leader.call("GET", keys[0]), "the client writes")
+    removed = (leaving if asked == "itself" else leader).cli("remove", cluster.member_id(leaving))
+    assert (removed.returncode, leaving.wait()) == (0, 0), removed
+    assert [int(count) for count in leader.call("MGET", *keys)] == [client.result()] * len(keys)

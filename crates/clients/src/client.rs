@@ -166,6 +166,8 @@ pub struct Client {
     guest: OnceLock<Mutex<guest::GuestState>>,
     /// The member to which the client is connected, if that is not this one.
     first_node: OnceLock<MemberId>,
+    /// The bytes that it had received and sent when its node began to stop.
+    bytes_before_stop: OnceLock<(u64, u64)>,
     is_closing: AtomicBool,
     /// When [`Client::drain`] was called; 0 if it was not, or if the connection was killed since.
     draining_since_ns: AtomicU64,
@@ -256,6 +258,7 @@ impl Client {
             outlives_leader: AtomicBool::new(false),
             guest: OnceLock::new(),
             first_node: OnceLock::new(),
+            bytes_before_stop: OnceLock::new(),
             stopping_since_ns: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
             draining_since_ns: AtomicU64::new(0),

@@ -35,7 +35,6 @@ pub mod shards;
 mod start;
 pub mod verify;
 
-pub use self::forwarding::stop::stop_forwarded_clients;
 pub use self::membership::split_brain::{Counterpart, SplitBrainWatch};
 pub use self::membership::startup::{Membership, OpenedNode, open};
 pub use self::start::{hooks, start};

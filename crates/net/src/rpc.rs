@@ -85,6 +85,8 @@ crate::tags! {
         Ping = 60,
         /// The sender stops, so the connections that it has forwarded must end (`forwarding::stop`).
         Stopping = 61,
+        /// The receiver is about to be removed (`admin::departure`).
+        Departure = 64,
     }
 }
 

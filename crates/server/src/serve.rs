@@ -390,7 +390,7 @@ async fn drain(server: &Arc<Server>) {
         count = server.clients.close_all(timeout) => if 0 < count {
             tracing::info!(count, "connections were still busy after drain-timeout");
         },
-        () = cluster::stop_forwarded_clients(server), if server.is_cluster_member() => {}
+        () = shutdown::stop_forwarded_clients(server), if server.is_cluster_member() => {}
     }
     server.unregister_protocols();
 }

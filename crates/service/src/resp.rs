@@ -169,7 +169,10 @@ impl Connection {
             Next::NeedsInput { bytes_missing } => {
                 if self.input.is_empty() {
                     self.leader_bulk_bytes_max = 0;
-                    self.executor.begin_pipeline();
+                    // A stopping connection goes on only if its pipeline does.
+                    if self.held_time.is_zero() {
+                        self.executor.begin_pipeline();
+                    }
                     if self.executor.session.has_first_node && self.may_return() {
                         return Err(End::Forwarded);
                     }

@@ -140,6 +140,8 @@ pub struct AmqpConnection {
     /// stored.
     pub(super) blocked_publish: Option<(u16, Incoming)>,
     pub(super) has_sent_blocked: bool,
+    /// The node stops, and connection.close follows the last confirms after a pause.
+    pub(super) owes_close: bool,
     /// The next output confirms a message that must be on disk first.
     pub(super) awaits_sync: bool,
     /// When the deadlines of unacknowledged messages are checked next.
@@ -211,6 +213,7 @@ impl AmqpConnection {
             stage_since: now,
             blocked_publish: None,
             has_sent_blocked: false,
+            owes_close: false,
             awaits_sync: false,
             ack_check_at: None,
             is_deferring: false,
@@ -753,9 +756,7 @@ impl AmqpConnection {
                 count = peer.exchange(input, bytes_wanted) => count.map(Event::Bytes),
                 () = mailbox.filled() => Ok(Event::Notifications),
                 () = clock => Ok(Event::Time),
-                () = poll_fn(|_| if client.is_stopping() == was_stopping { Poll::Pending } else { Poll::Ready(()) }) => {
-                    Ok(Event::Notifications)
-                }
+                () = client.await_stop(), if !was_stopping => Ok(Event::Notifications),
             }
         };
         // The idle timeout does not apply to an open connection. It ends when another node becomes the leader.

@@ -1,7 +1,7 @@
 //! Closes a connection whose node stops, so that its client loses and repeats nothing.
 //!
 //! ```text
-//! deliveries stop ─► arriving messages are stored, and delivered ones acknowledged ─► confirms, connection.close ─► close-ok
+//! deliveries stop ─► arriving messages are stored, and delivered ones acknowledged ─► confirms ─► connection.close ─► close-ok
 //! ```
 //!
 //! The specification discards what arrives after connection.close. A publisher with confirms sends that again. One without them
@@ -11,9 +11,13 @@ use crate::channel::Channel;
 use crate::connection::{AmqpConnection, Stage};
 use crate::peer::Peer;
 use crate::refusal::Refusal;
-use clients::{QUIET_TIME, WORKER_QUIET_TIME};
+use clients::QUIET_TIME;
 use service::socket::End;
+use std::time::Duration;
 use wire::amqp::{self, Method};
+
+/// Acknowledgements are awaited until this much of `drain-timeout` is left for the close.
+const CLOSE_TIME: Duration = Duration::from_secs(1);
 
 /// Appends the connection.close of a stopping node.
 pub(crate) fn write_close(out: &mut Vec<u8>) {
@@ -31,18 +35,27 @@ impl AmqpConnection {
     #[cold]
     pub(super) async fn close_if_between_messages(&mut self) -> Result<(), End> {
         let has_deliveries = self.channels.values().any(|channel| !channel.unacked.is_empty());
-        let is_working = has_deliveries && self.silence() < WORKER_QUIET_TIME;
+        let timeout = Duration::from_secs(self.executor.server().settings.drain_seconds_max());
+        let is_working = has_deliveries && self.executor.client().stopping_time() + CLOSE_TIME < timeout;
         if self.stage() != Stage::Ready || is_working || self.channels.values().any(is_receiving) {
             return Ok(());
         }
         self.blocked_publish = None;
         let is_answered = |channel: &Channel| channel.confirms.is_some() || channel.transaction.is_some();
         let answered = self.channels.iter().filter(|(_, channel)| is_answered(channel));
-        for number in answered.map(|(number, _)| *number).collect::<Vec<_>>() {
+        let numbers: Vec<u16> = answered.map(|(number, _)| *number).collect();
+        // If pika reads a confirm together with connection.close, it reports only the close, and the message is sent again.
+        self.owes_close = !numbers.is_empty();
+        for number in numbers {
             self.confirm(number);
             self.end_channel(number).await?;
         }
-        write_close(&mut self.out);
+        if self.owes_close {
+            self.enter(Stage::Closing);
+            self.flush().await?;
+        } else {
+            write_close(&mut self.out);
+        }
         self.enter(Stage::Closing);
         Ok(())
     }
@@ -53,6 +66,11 @@ impl AmqpConnection {
         if self.stage() == Stage::Ready {
             return self.close_if_between_messages().await;
         }
+        if self.owes_close && QUIET_TIME <= self.time_in_stage() {
+            self.owes_close = false;
+            write_close(&mut self.out);
+            self.enter(Stage::Closing);
+        }
         let is_quiet = QUIET_TIME <= self.silence().min(self.time_in_stage());
         if is_quiet && !has_input && !self.channels.values().any(is_receiving) {
             return Err(self.close_gracefully(End::Closed).await);
@@ -62,7 +80,7 @@ impl AmqpConnection {
 
     /// Sends the confirms and connection.close, when the time for the drain is over.
     pub(super) async fn close_overdue(&mut self) {
-        if self.stage() != Stage::Ready || self.flush().await.is_err() {
+        if (self.stage() != Stage::Ready && !self.owes_close) || self.flush().await.is_err() {
             return;
         }
         write_close(&mut self.out);

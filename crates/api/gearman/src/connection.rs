@@ -11,16 +11,14 @@
 use crate::hub::{Gearman, Mailbox};
 use crate::worker::WorkerState;
 use base::DbId;
-use clients::WORKER_QUIET_TIME;
 use config::Port;
 use service::executor::{Completed, ErrorCode, ErrorReply, Executor, OrEnded, may};
 use service::forwarding::{ForwardResult, forward, forward_to_shard};
 use service::protocol::Accepted;
 use service::shards::databases::DepartureGuard;
 use service::socket::{CLIENT_MIN_RATE, End, Received, Socket};
-use std::future::{pending, poll_fn};
+use std::future::pending;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{sleep, sleep_until, timeout};
 use wire::gearman::{self, Kind, Request};
@@ -328,11 +326,7 @@ impl GearmanConnection {
         let (mailbox, next_deadline) = (Arc::clone(&self.mailbox), self.worker.next_deadline());
         // The idle timeout does not apply to such a connection.
         let waits = self.worker.is_active() || mailbox.awaits_jobs();
-        let (is_between, has_jobs) = (input.is_empty(), self.worker.has_jobs());
-        let may_stop = || is_between && client.is_quiet_for(if has_jobs { WORKER_QUIET_TIME } else { Duration::ZERO });
-        if may_stop() {
-            return Err(End::Killed);
-        }
+        let is_between = input.is_empty() && !self.worker.has_jobs();
         let (socket, sleeping) = (&mut self.socket, self.worker.sleep.as_ref());
         let next_event = async {
             if waits && !server.can_serve_waiters() {
@@ -358,7 +352,7 @@ impl GearmanConnection {
                     Received::Bytes(_) | Received::TimedOut => Ok(Event::Nothing),
                 },
                 () = clock => Ok(Event::Nothing),
-                () = poll_fn(|_| if may_stop() { Poll::Ready(()) } else { Poll::Pending }) => Err(End::Killed),
+                () = client.await_stop(), if is_between => Err(End::Killed),
             }
         };
         let event = if waits {

@@ -25,7 +25,7 @@ use crate::forms::Form;
 use crate::guard::{self, Chunked};
 use crate::interim::Interim;
 use crate::listen::{self, Listen};
-use crate::presence::Presence;
+use crate::presence::{Presence, WatchedBody};
 use crate::query::Query;
 use crate::receive::OBJECT_BYTES_MAX;
 use crate::signature::{self, Signing};
@@ -111,7 +111,9 @@ fn killed() -> io::Error {
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.client.was_killed() {
-            return Poll::Ready(Err(killed()));
+            // `hyper` also reads while a request runs, and would then discard its response.
+            let may_respond = self.client.is_overdue() && !self.presence.awaits_body() && !self.client.is_aborted(ctx);
+            return if may_respond { Poll::Pending } else { Poll::Ready(Err(killed())) };
         }
         ready!(self.gate.poll_open(ctx));
         let start = buffer.filled().len();
@@ -135,7 +137,7 @@ impl ClientStream {
         let read = Pin::new(&mut *self.presence.stream()).poll_read(ctx, buffer);
         match read {
             // If it is killed from here on, this task is woken.
-            Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(killed())),
+            Poll::Pending if self.client.is_killed(ctx) && !self.client.is_overdue() => Poll::Ready(Err(killed())),
             Poll::Ready(_) if has_left_in_freeze(&self.client) => {
                 buffer.set_filled(before);
                 Poll::Ready(Err(killed()))
@@ -411,7 +413,8 @@ async fn respond(
                 if parts.method == Method::OPTIONS {
                     preflight(&api, &address.bucket, cors_request.as_ref()).await?
                 } else {
-                    call(&api, service, parts, Body::from(body), &address).await?
+                    let body = Body::http_body(WatchedBody(body, Arc::clone(&api.presence)));
+                    call(&api, service, parts, body, &address).await?
                 }
             }
         }

@@ -5,9 +5,13 @@
 //!
 //! Deliberately not here: what happens to the commands of such a request (`service::executor`).
 
+use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use service::executor::Transport;
 use service::socket::{End, Stream};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -20,11 +24,17 @@ pub struct Presence {
     received_at: Mutex<Instant>,
     /// Notified when the node stops. A response without an end must end then.
     pub stop: Notify,
+    awaits_body: AtomicBool,
 }
 
 impl Presence {
     pub fn new(stream: Stream) -> Presence {
-        Presence { stream: Mutex::new(Some(stream)), received_at: Mutex::new(Instant::now()), stop: Notify::new() }
+        Presence {
+            stream: Mutex::new(Some(stream)),
+            received_at: Mutex::new(Instant::now()),
+            stop: Notify::new(),
+            awaits_body: AtomicBool::new(false),
+        }
     }
 
     /// The socket, for the connection. It must not have called [`Presence::take`].
@@ -42,9 +52,36 @@ impl Presence {
         *self.received_at.lock() = Instant::now();
     }
 
+    /// Whether a request is waiting for more of its body.
+    pub fn awaits_body(&self) -> bool {
+        self.awaits_body.load(Ordering::Acquire)
+    }
+
     /// The time since the last byte arrived.
     pub fn silence(&self) -> Duration {
         self.received_at.lock().elapsed()
+    }
+}
+
+/// The body of a request, which keeps [`Presence::awaits_body`] current.
+pub struct WatchedBody(pub Incoming, pub Arc<Presence>);
+
+impl Body for WatchedBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let polled = Pin::new(&mut self.0).poll_frame(ctx);
+        self.1.awaits_body.store(polled.is_pending(), Ordering::Release);
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.size_hint()
     }
 }
 

@@ -360,29 +360,40 @@ impl ClientRegistry {
                 }
             }
         }
-        let stop = |client: &Client| {
-            if !client.was_killed() {
-                client.stop();
-            }
-        };
-        let overdue_count = self.await_closed(timeout, stop).await;
+        let overdue_count = self.stop_all(timeout, |_| true).await;
         let interrupt = |client: &Client| {
             client.drain();
             client.wake();
         };
-        self.await_closed(DRAIN_TIME_MAX, interrupt).await;
+        self.await_closed(DRAIN_TIME_MAX, |_| true, interrupt).await;
         for client in self.connected.lock().clients.values() {
             client.kill();
         }
         overdue_count
     }
 
-    /// Calls `urge` for each connection, repeatedly, until all have closed or `time_max` has passed. Returns how many are open.
-    async fn await_closed(&self, time_max: Duration, urge: impl Fn(&Client)) -> usize {
+    /// Lets the connections that `selects` accepts end between two requests. Returns how many are open after `timeout`.
+    pub async fn stop_all(&self, timeout: Duration, selects: impl Fn(&Client) -> bool) -> usize {
+        let stop = |client: &Client| {
+            if !client.was_killed() {
+                client.stop();
+            }
+        };
+        self.await_closed(timeout, selects, stop).await
+    }
+
+    /// Calls `urge` for these connections, repeatedly, until all have closed or `time_max` has passed. Returns how many are open.
+    async fn await_closed(
+        &self,
+        time_max: Duration,
+        selects: impl Fn(&Client) -> bool,
+        urge: impl Fn(&Client),
+    ) -> usize {
         const POLL_INTERVAL: Duration = Duration::from_millis(2);
         let begun = tokio::time::Instant::now();
         loop {
-            let is_awaited = |client: &&Arc<Client>| !client.is_own.load(Ordering::Relaxed);
+            let is_awaited =
+                |client: &&Arc<Client>| !client.is_own.load(Ordering::Relaxed) && !client.is_guest() && selects(client);
             let open: Vec<Arc<Client>> = self.connected.lock().clients.values().filter(is_awaited).cloned().collect();
             for client in &open {
                 urge(client);
@@ -396,10 +407,13 @@ impl ClientRegistry {
     }
 
     /// Lets the connections that a stopping member has forwarded end between two requests. Call it until they have.
-    pub fn stop_clients_of(&self, member: MemberId) {
-        let connected = self.connected.lock();
-        for client in connected.clients.values().filter(|client| client.first_node.get() == Some(&member)) {
-            client.stop();
+    /// The relay of an AMQP connection tells its session instead, in order with the client's input.
+    pub fn stop_clients_of(&self, member: MemberId, selects: impl Fn(&Client) -> bool) {
+        let is_of_member = |client: &&Arc<Client>| client.first_node.get() == Some(&member);
+        for client in self.connected.lock().clients.values().filter(is_of_member) {
+            if !client.is_forwarded.load(Ordering::Acquire) && selects(client) {
+                client.stop();
+            }
         }
     }
 

@@ -19,13 +19,14 @@ use std::time::Duration;
 
 /// A client that has sent nothing for this long is taken to have sent all of its pipeline.
 pub const QUIET_TIME: Duration = Duration::from_millis(100);
-/// The same for a consumer or worker that has messages, and may be about to acknowledge them.
-pub const WORKER_QUIET_TIME: Duration = Duration::from_secs(1);
+/// What a protocol may send to tell an idle client of the stop.
+const FAREWELL_BYTES_MAX: u64 = 1024;
 
 impl Client {
     /// Asks the connection to end between two requests, and wakes it. Call it until the connection has ended.
-    pub(super) fn stop(&self) {
+    pub fn stop(&self) {
         let now_ns = env::monotonic_ns().max(1);
+        self.bytes_before_stop.get_or_init(|| self.transferred_bytes());
         _ = self.stopping_since_ns.compare_exchange(0, now_ns, Ordering::AcqRel, Ordering::Acquire);
         if self.is(Waiting::Debugging) {
             self.drain();
@@ -44,22 +45,26 @@ impl Client {
         self.stopping_since_ns.load(Ordering::Acquire) != 0
     }
 
+    /// Returns when it is stopping. Another wait of the task must register the connection's waker.
+    pub async fn await_stop(&self) {
+        poll_fn(|_| if self.is_stopping() { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
     /// Whether `drain-timeout` has passed. Replies are still sent, but no command may begin.
     pub fn is_overdue(&self) -> bool {
         self.is_stopping() && self.was_killed() && !self.was_aborted()
     }
 
-    /// Whether it is stopping, and no command has ended or begun to wait for `time`.
-    #[inline]
-    pub fn is_quiet_for(&self, time: Duration) -> bool {
-        let idle_ns = || env::monotonic_ns().saturating_sub(self.last_ns.load(Ordering::Relaxed));
-        self.is_stopping() && time <= Duration::from_nanos(idle_ns())
+    /// The time since it began to stop.
+    pub fn stopping_time(&self) -> Duration {
+        Duration::from_nanos(env::monotonic_ns().saturating_sub(self.stopping_since_ns.load(Ordering::Acquire)))
     }
 
-    /// As [`Client::is_quiet_for`], for [`QUIET_TIME`].
+    /// Whether it is stopping, and no command has ended or begun to wait for [`QUIET_TIME`].
     #[inline]
     pub fn is_quiet(&self) -> bool {
-        self.is_quiet_for(QUIET_TIME)
+        let idle_ns = || env::monotonic_ns().saturating_sub(self.last_ns.load(Ordering::Relaxed));
+        self.is_stopping() && QUIET_TIME <= Duration::from_nanos(idle_ns())
     }
 
     /// Whether it is in a blocking command that must end, because the node stops.
@@ -67,9 +72,16 @@ impl Client {
         self.is_quiet() && self.is(Waiting::Blocked)
     }
 
-    /// Whether it has been active since it began to stop. Its client may then still be sending.
+    /// Whether it has been active since it began to stop. Its client may then still be sending, or receiving.
     pub fn was_active_while_stopping(&self) -> bool {
-        (1..=self.last_ns.load(Ordering::Relaxed)).contains(&self.stopping_since_ns.load(Ordering::Acquire))
+        let Some((received_before, sent_before)) = self.bytes_before_stop.get() else { return false };
+        let (received, sent) = self.transferred_bytes();
+        let has_run = self.stopping_since_ns.load(Ordering::Acquire) <= self.last_ns.load(Ordering::Relaxed);
+        has_run || *received_before < received || sent_before + FAREWELL_BYTES_MAX < sent
+    }
+
+    fn transferred_bytes(&self) -> (u64, u64) {
+        (self.received_bytes.load(Ordering::Relaxed), self.sent_bytes.load(Ordering::Relaxed))
     }
 
     /// Waits for `what`, which must register the connection's waker. Returns `None` if the connection [is quiet](Client::is_quiet)

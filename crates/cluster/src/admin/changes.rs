@@ -77,6 +77,9 @@ pub async fn change(server: &Arc<Server>, change: ClusterChange) -> Result<Chang
                 await_remaining_majority(node, settings, id).await?;
             }
             let gone = MemberId(id);
+            if has_heirs && view.members.iter().any(|member| member.id == id && member.state == MemberState::Alive) {
+                super::departure::announce(server, gone).await;
+            }
             let done = copy::change_members(node, Change::Remove(gone)).await;
             done.map_err(|error| format!("ERR {error}"))?;
             tracing::info!(member = id, "removed a member");

@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `changes` | removes a member, or transfers leadership |
 //! | `drain` | empties a member before its removal |
+//! | `departure` | ends its connections then |
 //! | `promotion` | asks the leader to transfer leadership to this follower |
 //! | `upgrade` | enables the features of a new release once all members have them |
 //! | `blob_report` | CLUSTER BLOBS |
 
 mod blob_report;
 mod changes;
+pub(crate) mod departure;
 pub(crate) mod drain;
 mod promotion;
 pub(crate) mod upgrade;

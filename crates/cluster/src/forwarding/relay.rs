@@ -171,9 +171,10 @@ impl Relay {
             if bytes == 0 {
                 self.link.queue(Kind::End, &[]);
                 self.sending = Sending::NoRequests;
+            } else {
+                self.in_flight_bytes += bytes;
+                socket.client.wait_in_command(env::monotonic_ns());
             }
-            self.in_flight_bytes += bytes;
-            socket.client.wait_in_command(env::monotonic_ns());
         }
     }
 

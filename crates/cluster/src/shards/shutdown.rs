@@ -80,6 +80,14 @@ pub async fn transfer_leadership(server: &Server) {
     shards.deliver_report().await;
 }
 
+/// Has the other members end the connections that they serve for this one. Does not return.
+pub async fn stop_forwarded_clients(server: &Server) {
+    if let Ok(coordinator) = ShardManager::of(server).coordinator() {
+        crate::forwarding::stop::ask_members(&coordinator).await;
+    }
+    std::future::pending::<()>().await;
+}
+
 /// Closes all replicas other than that of shard 0.
 pub async fn close_replicas(server: &Server, checkpoint: bool) {
     let shards = ShardManager::of(server);

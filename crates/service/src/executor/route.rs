@@ -281,7 +281,10 @@ impl Dispatcher<'_> {
         {
             // The pause counts as a wait for the calls.
             self.waiting_since_ns();
-            self.executor.wait_for_unpause(is_held, self.transport).await?;
+            if let Err(end) = self.executor.wait_for_unpause(is_held, self.transport).await {
+                let error = self.executor.refusal_after(end)?;
+                return Ok(Some(self.executor.refuse(args, error.reply())));
+            }
         }
         let follows_write = self.executor.follows_write();
         self.executor.routing.iter_mut().for_each(|routing| routing.is_uncertain = false);

@@ -21,7 +21,15 @@ impl Executor {
         self.is_abandoned = true;
     }
 
-    /// That error.
+    /// Whether nothing of the present pipeline has run, and all its replies so far say so.
+    pub(crate) fn has_only_refused(&self) -> bool {
+        let line = format!("-{}\r\n", STOPPING.reply());
+        !self.out.is_empty()
+            && !self.follows_write()
+            && self.out.chunks(line.len()).all(|reply| reply == line.as_bytes())
+    }
+
+    /// The error of [`Executor::refuse_further_commands`].
     pub(super) fn abandonment_error(&self) -> Error {
         if self.client.is_stopping() { STOPPING } else { ABANDONED }
     }

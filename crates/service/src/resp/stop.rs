@@ -22,8 +22,17 @@ impl Connection {
     /// Decides whether a stopping connection ends after the replies that are ready.
     #[cold]
     pub(super) async fn next_while_stopping(&mut self, next: Next) -> Next {
+        if self.executor.has_only_refused() {
+            // Its library then tries another node.
+            self.executor.out.clear();
+            return Next::Close(End::Killed);
+        }
         if self.executor.client.is_overdue() {
             self.executor.refuse_further_commands();
+        }
+        if !self.input.is_empty() {
+            // A client is not quiet while a large command arrives.
+            self.executor.client.wait_in_command(env::monotonic_ns());
         }
         let is_between = matches!(next, Next::NeedsInput { .. }) && self.input.is_empty();
         if !is_between || self.executor.out.is_empty() || is_in_multi(&self.executor.session) {

@@ -265,7 +265,10 @@ impl Relay {
         let state = &mut self.link;
         let is_ping_due = PING_INTERVAL <= state.unpinged && link.queued_bytes() == 0;
         let wants_report = self.backlog.take_request() || is_ping_due;
-        let progress = Progress { received_bytes: state.received_bytes, unsent_bytes: self.unsent.len() as u64 };
+        let is_stopping = self.socket.client().is_stopping();
+        let progress =
+            Progress { received_bytes: state.received_bytes, unsent_bytes: self.unsent.len() as u64, is_stopping };
+        state.owes_progress |= is_stopping != state.told.is_stopping;
         let error_bytes = state.told.unread_bytes(state.received_bytes).abs_diff(progress.unsent_bytes);
         if std::mem::take(&mut state.owes_progress) || wants_report || PROGRESS_BYTES_MAX <= error_bytes {
             link.send(&Message::Progress(progress, wants_report));
@@ -287,10 +290,13 @@ impl Relay {
     /// Waits for the client's socket or the next tick, and handles that. It can be cancelled.
     async fn tend_client(&mut self) -> Result<(), Farewell> {
         let bytes_wanted = if self.backlog.has_room() { READ_BYTES_MIN } else { 0 };
+        let client = Arc::clone(self.socket.client());
+        let may_tell_stop = self.link.is_established && !self.link.has_sent_close && !self.link.told.is_stopping;
         let exchanging = self.socket.exchange(&mut self.unsent, &mut self.backlog.input, bytes_wanted);
         let exchanged = tokio::select! {
             exchanged = exchanging, if !self.is_client_gone => Some(exchanged),
             _ = self.ticks.tick() => None,
+            () = client.await_stop(), if may_tell_stop => return Ok(()),
         };
         match exchanged {
             None => return self.tick(),
@@ -375,7 +381,11 @@ impl Relay {
         if farewell != Farewell::Abrupt {
             _ = linger(&mut self.socket, &mut self.unsent, farewell).await;
         }
-        _ = timeout(TICK_MAX, self.socket.shut()).await;
+        if self.socket.client().is_stopping() {
+            _ = self.socket.linger().await;
+        } else {
+            _ = timeout(TICK_MAX, self.socket.shut()).await;
+        }
         ControlFlow::Break(())
     }
 }

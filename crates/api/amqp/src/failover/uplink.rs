@@ -233,6 +233,9 @@ impl Uplink {
                 }
                 Message::Progress(progress, wants_report) => {
                     self.progress = progress;
+                    if progress.is_stopping {
+                        self.client.stop();
+                    }
                     if wants_report {
                         self.is_report_requested = true;
                         self.wanted = self.received;

@@ -18,6 +18,7 @@ use engine::run;
 use engine::session::Session;
 use engine::table;
 use service::executor::{CallError, ErrorReply, OrEnded};
+use service::socket::End;
 use std::ops::Range;
 use wire::args::{Args, ArgsQueue};
 use wire::http::query_decode;
@@ -190,6 +191,9 @@ async fn each(ctx: &mut RequestContext<'_>, commands: &ArgsQueue) -> Result<Valu
             match (executed.or_ended(), ctx.executor.uncertain_reply()) {
                 // The client would repeat the earlier writes, too.
                 (Err(_), Some(error)) if follows_write => Err(ErrorReply::new(error.reply())),
+                (Err(End::Killed), _) if follows_write && ctx.executor.client().is_stopping() => {
+                    Err(ErrorReply::new("TRYAGAIN the node is stopping, and the command has not completed"))
+                }
                 (executed, _) => executed?,
             }
         } else {

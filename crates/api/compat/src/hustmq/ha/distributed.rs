@@ -27,6 +27,7 @@ use base::number::parse_u64;
 use commands::hustdb::walk::bucket;
 use serde_json::{Map, Value, json};
 use service::executor::CallError;
+use service::socket::End;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -102,8 +103,19 @@ pub(super) async fn handle(
         "put" | "do_get" => {
             let time = if endpoint.may_wait { 2 * time_limit(ctx) + TIME_MAX } else { TIME_MAX };
             for index in order {
-                let response =
-                    ctx.executor.wait_for(ctx.socket, time, request.send(&pairing.peers[index], time)).await?.flatten();
+                let sent = request.send(&pairing.peers[index], time);
+                let response = if endpoint.may_wait {
+                    ctx.executor.wait_for(ctx.socket, time, sent).await?.flatten()
+                } else {
+                    // A stopping node must not end this wait, because the peer may have stored the message.
+                    ctx.executor
+                        .client()
+                        .unless_aborted(tokio::time::timeout(time, sent))
+                        .await
+                        .ok_or(End::Killed)?
+                        .ok()
+                        .flatten()
+                };
                 if let Some(response) = response {
                     copy(&response, ctx);
                     return Ok(());
