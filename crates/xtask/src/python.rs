@@ -112,7 +112,8 @@ fn module(name: &str) -> Command {
 pub fn lint() -> Result<(), Failure> {
     step("Python lints", module("ruff").arg("check"))?;
     let mut mypy = module("mypy");
-    mypy.args(["--strict", "--exclude", "/test_", "tests/harness", "examples/shop", "packaging/python", "--cache-dir"]);
+    mypy.args(["--strict", "--exclude", "/test_", "tests/harness", "tests/applications/day"]);
+    mypy.args(["examples/shop", "packaging/python", "--cache-dir"]);
     mypy.arg(target().join("mypy"));
     step("Python types", &mut mypy)
 }

@@ -1,0 +1,17 @@
+"""A short run of the program that plays an ordinary day."""
+
+import shutil
+
+import pytest
+
+from tests.harness.modules import run_seeded
+from tests.harness.nodejs import node_program
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+@pytest.mark.skipif(not (shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy")), reason="needs haproxy")
+@pytest.mark.parametrize("layout", ["whole", "spread"])
+def test_maintenance_disturbs_no_application(layout: str):
+    node_program("day.js")  # Skips the test without npm.
+    assert "everything is exact" in run_seeded("tests.applications.day", "--layout", layout, "--busy")
