@@ -137,6 +137,14 @@ fn a_leader_may_stop_at_any_step_and_each_client_of_another_node_learns_the_outc
 }
 
 #[test]
+fn the_node_of_a_client_may_stop_at_any_step_and_answers_what_it_runs() {
+    let stopped = |entry| at_each_step(Fault::Drain, (entry, entry));
+    let in_whole_database = |entry| Round { operations: WHOLE_OPERATIONS, ..stopped(entry) };
+    let spread = [Role::Bystander, Role::FirstLeader].map(stopped);
+    run(1, spread.into_iter().chain([Role::Bystander, Role::MainLeader].map(in_whole_database)));
+}
+
+#[test]
 fn a_client_may_disconnect_at_any_step_and_write_again() {
     run(1, [Role::Bystander, Role::FirstLeader].map(|entry| at_each_step(Fault::Disconnect, (entry, entry))));
 }

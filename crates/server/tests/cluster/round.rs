@@ -68,6 +68,8 @@ pub enum Fault {
     Reelect,
     /// It is shut down.
     Stop,
+    /// As `Stop`, for the clients' node. The held requests continue when it has begun to drain its connections.
+    Drain,
     /// Its connections to the clients' node break. It keeps leading, and its held requests continue only after the others.
     BreakLink,
     /// As `BreakLink`. They break again while the calls are being resolved, and while they are being repeated.
@@ -82,7 +84,15 @@ pub enum Fault {
 
 impl Fault {
     fn needs_election(self) -> bool {
-        !matches!(self, Fault::Stop | Fault::BreakLink | Fault::BreakLinkAgain | Fault::ResetLink | Fault::Disconnect)
+        !matches!(
+            self,
+            Fault::Stop
+                | Fault::Drain
+                | Fault::BreakLink
+                | Fault::BreakLinkAgain
+                | Fault::ResetLink
+                | Fault::Disconnect
+        )
     }
 }
 
@@ -520,6 +530,14 @@ impl Round {
                 world.steps.release(None);
                 return cluster.stop(victim).await;
             }
+            Fault::Drain => {
+                let mut idle = cluster.dialer(victim).client(0).await;
+                let release = async {
+                    idle.read().await.expect_err("the drain closes an idle connection");
+                    world.steps.release(None);
+                };
+                return tokio::join!(cluster.stop(victim), release).0;
+            }
             Fault::Disconnect | Fault::Freeze => unreachable!("`disconnect` runs these rounds"),
         }
         cluster.set_election_timeout(ELECTION_TIMEOUT);
@@ -547,14 +565,20 @@ impl Round {
                 release().await;
             }
             Fault::Crash | Fault::LoseWrites | Fault::CrashTwice => cluster.revive(victim).await,
-            Fault::Stop => cluster.start_node(victim),
+            Fault::Stop | Fault::Drain => cluster.start_node(victim),
             Fault::Disconnect | Fault::Freeze => unreachable!("`disconnect` runs these rounds"),
         }
     }
 
     /// `is_resolved`: the clients' node has run throughout, and has found the new leaders in time.
     fn check(&self, case: &Case, is_resolved: bool) {
-        let history = case.history.lock();
+        let mut history = case.history.lock();
+        if self.fault == Fault::Drain {
+            // A node that stops runs nothing that it does not answer.
+            for entry in history.iter_mut().filter(|entry| entry.outcome == Outcome::Unknown) {
+                entry.outcome = Outcome::NotApplied;
+            }
+        }
         let described = || format!("{self}: {} was held at {:?}: {history:#?}", case.operation.name, case.stop);
         assert!(is_serializable(&history), "no serial order: {}", described());
         if self.fault == Fault::Stop || is_resolved {
