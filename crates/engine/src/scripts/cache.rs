@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_ends_scripts_that_have_not_written_whenever_they_began() {
+    fn a_stop_ends_scripts_that_have_not_written_after_a_second_whenever_they_began() {
         let scripts = Arc::new(Scripts::default());
         scripts.surround(Box::new(Clock(AtomicU64::new(0))));
         let [reads, writes] = [false, true].map(|has_written| scripts.watch(About { has_written, ..About::default() }));
@@ -570,8 +570,10 @@ mod tests {
         scripts.set_deposed(false);
         assert_eq!((reads.tick(), writes.tick()), (None, None));
         scripts.stop();
-        assert_eq!((reads.tick(), writes.tick()), (Some(Stop::Killed), None));
-        assert_eq!(scripts.watch(About::default()).tick(), Some(Stop::Killed), "one that begins later");
+        let later = scripts.watch(About::default());
+        assert_eq!((reads.tick(), later.tick()), (None, None));
+        while later.duration_ms() < STOP_AFTER_MS {}
+        assert_eq!((reads.tick(), later.tick(), writes.tick()), (Some(Stop::Killed), Some(Stop::Killed), None));
     }
 
     #[test]
