@@ -447,7 +447,7 @@ impl Broker {
                 DecodedRow::Queue(name, stored) => {
                     let owner = stored.owner.filter(|_| is_failover);
                     // A restart of all nodes ends every consumer, and so an auto-delete queue that has had one.
-                    let outlives_restart = stored.is_durable && !stored.was_consumed;
+                    let outlives_restart = stored.is_durable && !(stored.is_auto_delete && stored.was_consumed);
                     let stays = if stored.is_exclusive { owner.is_some() } else { outlives_restart || is_failover };
                     if !stays {
                         transient.push(Arc::clone(&name));

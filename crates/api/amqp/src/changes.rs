@@ -217,7 +217,9 @@ impl Changes<'_> {
 
     /// Stores that a queue has had a consumer.
     pub(crate) async fn mark_consumed(&mut self, name: &Name) -> Result<(), CallError> {
-        let Some(queue) = self.vhost.topology.lock().queues.get(name).map(stored) else { return Ok(()) };
+        // It may have been deleted and declared again while the caller waited.
+        let queue = self.vhost.topology.lock().queues.get(name).map(stored);
+        let Some(queue) = queue.filter(|queue| queue.is_auto_delete) else { return Ok(()) };
         self.write(true, &[rows::of_queue(name, &StoredQueue { was_consumed: true, ..queue })]).await?;
         if let Some(queue) = self.vhost.topology.lock().queues.get_mut(name) {
             queue.was_consumed = true;
