@@ -308,6 +308,17 @@ def test_a_node_that_resumes_runs_no_write_of_a_client_that_has_left(node):
         assert replies.count(b"+OK") + replies.count(b"HTTP/1.1 2") == 100, replies
 
 
+@pytest.mark.serial
+def test_a_client_that_closes_its_sending_side_at_the_end_of_a_freeze_is_served(node):
+    node.pause()
+    time.sleep(FREEZE_SECONDS)
+    with contextlib.closing(open_socket(node, node.port, encode("SET", "recent", "x"))) as recent:
+        recent.shutdown(socket.SHUT_WR)
+        time.sleep(0.05)
+        node.resume()
+        assert read_to_end(recent) == b"+OK\r\n"
+
+
 def test_a_node_that_resumes_adds_the_messages_of_a_client_that_has_left_and_removes_none(node):
     observer = amqp.Wire(node.amqp_port)
     removals = {

@@ -102,7 +102,9 @@ fn has_left_before_thaw(socket: RawFd) -> bool {
     /// The kernel measures in ticks of up to this length.
     const KERNEL_TICK_NS: u64 = 10_000_000;
     let thawed_ns = since_thaw_ns();
-    has_closed(socket) && thawed_ns <= silence_ns(socket).map_or(RECOVERY_NS, |silence_ns| silence_ns + KERNEL_TICK_NS)
+    // A client such as `nc` closes its sending side at once, and has not given up after so short a wait.
+    let is_old = |silence_ns: u64| thawed_ns.max(FREEZE_NS_MIN) <= silence_ns + KERNEL_TICK_NS;
+    has_closed(socket) && silence_ns(socket).map_or(thawed_ns <= RECOVERY_NS, is_old)
 }
 
 /// Whether the other side has closed a socket or its sending side. It asks the kernel, because after a freeze the runtime's

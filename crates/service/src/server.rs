@@ -31,7 +31,11 @@ use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// How often blocked commands that a freeze has delayed look for the end of CLIENT PAUSE.
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A script that has been running for this long may run on for much longer.
 const LONG_SCRIPT_MS: u64 = 100;
@@ -347,7 +351,12 @@ impl Server {
 
     /// Serves the clients that wait for the keys in `scratch.ready`.
     pub async fn serve_waiters(&self, moment: &Moment, scratch: &mut Scratch) {
-        let moment = &if net::freeze::await_recovery().await { self.node.moment() } else { *moment };
+        let has_waited = net::freeze::await_recovery().await;
+        // CLIENT PAUSE may have replied meanwhile.
+        while has_waited && self.clients.is_paused(true) {
+            tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
+        }
+        let moment = &if has_waited { self.node.moment() } else { *moment };
         loop {
             let (keyspace, journal) = (&self.node.keyspace, &self.node.journal);
             let engine = Engine { table: table(), keyspace, journal, host: self.host(), observer: &() };
