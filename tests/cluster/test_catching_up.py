@@ -145,3 +145,15 @@ def test_a_voter_with_a_full_disk_is_ready_without_the_log(start_cluster):
     node.start()
     wait_until(node.is_ready, "it is ready")
     assert leader.members()[member][b"entries-behind"] > 0
+
+
+def test_a_replica_that_cannot_be_opened_does_not_keep_its_node_unready(cluster):
+    detach(cluster, 1)
+    node = stabilize(cluster).follower()
+    assert node.stop() == 0
+    (lock,) = node.dir.glob("shards/*/LOCK")
+    lock.unlink()
+    lock.mkdir()
+    node.start()
+    wait_until(lambda: "cannot open or delete a replica" in node.log(), "the node fails to open it")
+    wait_until(lambda: probe(node).status == 200, "the node is ready", timeout=20)

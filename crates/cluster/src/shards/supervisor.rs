@@ -110,6 +110,8 @@ struct Supervisor {
     logged: Arc<RepeatFilter>,
     /// The shards whose replicas were here at the start, and have not caught up since.
     starting: BTreeSet<u32>,
+    /// Those that could not be opened. The node serves their keys through other nodes, so it does not wait for them.
+    failed: Arc<parking_lot::Mutex<BTreeSet<u32>>>,
 }
 
 /// Runs until the server stops.
@@ -128,9 +130,9 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) {
     }
     shards.begin_reports();
     let (report, last) = (watch::Sender::default(), (Report::default(), Instant::now()));
-    let (senders, sizes, loads, used_bytes, logged) = Default::default();
+    let (senders, sizes, loads, used_bytes, logged, failed) = Default::default();
     let mut supervisor =
-        Supervisor { coordinator, shards, report, senders, last, sizes, loads, used_bytes, logged, starting };
+        Supervisor { coordinator, shards, report, senders, last, sizes, loads, used_bytes, logged, starting, failed };
     let mut scan_due = Instant::now();
     loop {
         if scan_due <= Instant::now() {
@@ -159,6 +161,7 @@ impl Supervisor {
     fn await_replicas(&mut self, is_full: bool) {
         let shards = &self.shards;
         self.starting.retain(|shard| !shards.replica(*shard).is_some_and(|replica| replica.cluster().has_caught_up()));
+        self.starting.retain(|shard| !self.failed.lock().contains(shard));
         let is_awaited = !is_full && self.starting.iter().any(|shard| !shards.is_down(*shard));
         self.coordinator.cluster().set_awaits_replicas(is_awaited);
     }
@@ -259,6 +262,7 @@ impl Supervisor {
         }
         self.shards.remove_replica(shard);
         let (coordinator, logged) = (Arc::clone(&self.coordinator), Arc::clone(&self.logged));
+        let failed = Arc::clone(&self.failed);
         tokio::task::spawn_blocking(move || {
             let done = match now_open.map(|replica| replica.close(false)) {
                 _ if is_deleted && is_superseded => offline::set_aside(&coordinator.data_dir, &dir, shard),
@@ -272,6 +276,7 @@ impl Supervisor {
                 if logged.is_new(&format!("{shard} {error}")) {
                     tracing::error!(shard, %error, "cannot open or delete a replica");
                 }
+                failed.lock().insert(shard);
                 claim.0.claimed.lock().insert(shard, None);
                 std::thread::sleep(RETRY_AFTER);
             }
