@@ -37,9 +37,9 @@ pub fn encode_dump(object: &Object, out: &mut Vec<u8>) {
         Object::Json(text) => crate::module::dump_json(out, text),
         Object::Bloom(filter) => crate::module::dump_bloom(out, filter),
         Object::List(items) => dump_list(out, |put| items.iter().for_each(|item| put(item))),
-        Object::Set(members) => dump_set(out, members.iter()),
-        Object::Hash(fields) => dump_hash(out, fields.iter().map(|(name, value, at)| (name, value, *at))),
-        Object::SortedSet(members) => dump_sorted_set(out, members.iter().map(|(member, score)| (member, *score))),
+        Object::Set(members) => dump_set(out, || members.iter()),
+        Object::Hash(fields) => dump_hash(out, || fields.iter().map(|(name, value, at)| (name, value, *at))),
+        Object::SortedSet(members) => dump_sorted_set(out, || members.iter().map(|(member, score)| (member, *score))),
         Object::Stream(stream) => {
             let entries = stream.entries.iter().map(|entry| {
                 assert_eq!(entry.names.len(), entry.values.len(), "each name of an entry has its value");
@@ -119,16 +119,16 @@ pub(crate) fn put_length_before(out: &mut Vec<u8>, start: usize, count: u64) {
 ///
 /// # Panics
 /// If there are no members, because an empty collection cannot exist.
-pub fn dump_set<T, I>(out: &mut Vec<u8>, members: I)
+pub fn dump_set<T, I>(out: &mut Vec<u8>, members: impl Fn() -> I)
 where
     T: AsRef<[u8]>,
-    I: Iterator<Item = T> + Clone,
+    I: Iterator<Item = T>,
 {
-    if let Some(ints) = few_ints(members.clone()) {
+    if let Some(ints) = few_ints(members()) {
         put_payload(out, Encoding::SetIntset, |out| put_raw(out, &intset::encode(&ints)));
     } else {
         put_payload(out, Encoding::Set, |out| {
-            put_counted(out, members, |out, member| put_string(out, member.as_ref()));
+            put_counted(out, members(), |out, member| put_string(out, member.as_ref()));
         });
     }
 }
@@ -154,19 +154,19 @@ fn few_ints<T: AsRef<[u8]>>(members: impl Iterator<Item = T>) -> Option<Vec<i64>
 ///
 /// # Panics
 /// If there are no fields, because an empty collection cannot exist, or if a field expires before 1970.
-pub fn dump_hash<N, V, I>(out: &mut Vec<u8>, fields: I)
+pub fn dump_hash<N, V, I>(out: &mut Vec<u8>, fields: impl Fn() -> I)
 where
     N: AsRef<[u8]>,
     V: AsRef<[u8]>,
-    I: Iterator<Item = (N, V, Option<TimeMs>)> + Clone,
+    I: Iterator<Item = (N, V, Option<TimeMs>)>,
 {
-    let lengths = fields.clone().map(|(name, value, _)| name.as_ref().len().max(value.as_ref().len()));
-    if fields.clone().any(|(_, _, expires_at)| expires_at.is_some()) {
-        put_payload(out, Encoding::HashExpiring, |out| put_counted(out, fields, put_field_expiring));
+    let lengths = fields().map(|(name, value, _)| name.as_ref().len().max(value.as_ref().len()));
+    if fields().any(|(_, _, expires_at)| expires_at.is_some()) {
+        put_payload(out, Encoding::HashExpiring, |out| put_counted(out, fields(), put_field_expiring));
     } else if is_small(lengths) {
         put_payload(out, Encoding::HashListpack, |out| {
             let mut packed = ListpackWriter::default();
-            for (name, value, _) in fields {
+            for (name, value, _) in fields() {
                 packed.push(name.as_ref());
                 packed.push(value.as_ref());
             }
@@ -174,7 +174,7 @@ where
         });
     } else {
         put_payload(out, Encoding::Hash, |out| {
-            put_counted(out, fields, |out, (name, value, _)| {
+            put_counted(out, fields(), |out, (name, value, _)| {
                 put_string(out, name.as_ref());
                 put_string(out, value.as_ref());
             });
@@ -200,16 +200,16 @@ pub(crate) fn put_field_expiring<N: AsRef<[u8]>, V: AsRef<[u8]>>(
 /// # Panics
 /// If there are no members, because an empty collection cannot exist; if a score is NaN; or if a small set is not
 /// sorted.
-pub fn dump_sorted_set<T, I>(out: &mut Vec<u8>, members: I)
+pub fn dump_sorted_set<T, I>(out: &mut Vec<u8>, members: impl Fn() -> I)
 where
     T: AsRef<[u8]>,
-    I: Iterator<Item = (T, f64)> + Clone,
+    I: Iterator<Item = (T, f64)>,
 {
-    if is_small(members.clone().map(|(member, _)| member.as_ref().len())) {
-        put_payload(out, Encoding::SortedSetListpack, |out| put_packed_scores(out, members));
+    if is_small(members().map(|(member, _)| member.as_ref().len())) {
+        put_payload(out, Encoding::SortedSetListpack, |out| put_packed_scores(out, members()));
     } else {
         put_payload(out, Encoding::SortedSet, |out| {
-            put_counted(out, members, |out, (member, score)| {
+            put_counted(out, members(), |out, (member, score)| {
                 assert!(!score.is_nan(), "a score is a number");
                 put_string(out, member.as_ref());
                 out.extend_from_slice(&score.to_le_bytes());

@@ -23,10 +23,10 @@ use keyspace::index::entry::Stored;
 use keyspace::{AccessClock, Event, Kind, STRING_BYTES_MAX, Str, Value};
 use rdb::{DumpError, Object, Versions};
 use values::bloom_filter::BloomFilter;
-use values::hash::{Field, Hash};
+use values::hash::Hash;
 use values::list::{End, List};
 use values::pages::has_met_unreadable;
-use values::set::{Member, Set};
+use values::set::Set;
 use values::sorted_set::{Scored, encode_image};
 
 /// Largest memory for a decompressed payload. DUMP itself cannot return larger values, because its reply is one string.
@@ -130,11 +130,9 @@ pub(super) fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
         }
         Stored::Int(number) => rdb::dump_string(&mut out, &format_i64(number)),
         Stored::Boxed(Value::Hash(hash)) => {
-            let fields: Vec<Field<'_>> = hash.iter().filter(|field| !has_expired(field.expires, now)).collect();
-            if fields.is_empty() {
-                return None;
-            }
-            rdb::dump_hash(&mut out, fields.iter().map(|field| (field.name, field.value, field.expires)));
+            let live = || hash.iter().filter(|field| !has_expired(field.expires, now));
+            let fields = readable(live)?;
+            rdb::dump_hash(&mut out, || fields().map(|field| (field.name, field.value, field.expires)));
         }
         Stored::Boxed(Value::List(list)) => {
             rdb::dump_list(&mut out, |put| {
@@ -145,13 +143,10 @@ pub(super) fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
                 }
             });
         }
-        Stored::Boxed(Value::Set(set)) => {
-            let members: Vec<Member<'_>> = Some(set.iter().collect()).filter(|_| !has_met_unreadable())?;
-            rdb::dump_set(&mut out, members.iter().map(|member| &**member));
-        }
+        Stored::Boxed(Value::Set(set)) => rdb::dump_set(&mut out, readable(|| set.iter())?),
         Stored::Boxed(Value::SortedSet(set)) => {
-            let members: Vec<Scored<'_>> = Some(set.iter().collect()).filter(|_| !has_met_unreadable())?;
-            rdb::dump_sorted_set(&mut out, members.iter().map(|scored| (scored.member, scored.score)));
+            let members = readable(|| set.iter())?;
+            rdb::dump_sorted_set(&mut out, || members().map(|scored| (scored.member, scored.score)));
         }
         Stored::Boxed(Value::Stream(stream)) => crate::streams::dump::dump(&mut out, stream),
         Stored::Boxed(Value::Json(text)) => rdb::dump_json(&mut out, text),
@@ -160,6 +155,13 @@ pub(super) fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
         Stored::Spilled => unreachable!("the transaction fetched the value"),
     }
     Some(out)
+}
+
+/// Returns `walk` if it yields an element, and meets no unreadable page.
+///
+/// The encoders walk the value again. A list of small elements would be larger than their payload.
+fn readable<I: Iterator, W: Fn() -> I>(walk: W) -> Option<W> {
+    (0 < walk().count() && !has_met_unreadable()).then_some(walk)
 }
 
 /// The options of RESTORE.

@@ -82,6 +82,12 @@ impl Deref for Member<'_> {
     }
 }
 
+impl AsRef<[u8]> for Member<'_> {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
 enum View<'a> {
     Ints(Ints<'a>),
     Packed(&'a [u8]),
