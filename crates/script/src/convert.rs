@@ -84,6 +84,28 @@ impl<'s> Source<'s> {
     }
 }
 
+/// Whether the process has memory for the Lua value of a reply, beside the reply itself, which the limit of the heap does not count.
+pub(crate) fn has_room_for_value(reply: &[u8]) -> bool {
+    /// A value's slot in its table.
+    const SLOT_BYTES: usize = 16;
+    /// A string's header, its padding, and its slots in Lua's table of strings while that doubles.
+    const STRING_BYTES: usize = 48;
+    const TABLE_BYTES: usize = 64;
+    if reply.len() <= REPLY_KEPT_BYTES_MAX {
+        return true;
+    }
+    let (mut source, mut bytes) = (Source::of(reply), 0);
+    while !source.rest.is_empty() {
+        bytes += SLOT_BYTES
+            + match source.line() {
+                (b':' | b'_' | b'#', _) | (b'$' | b'*', b"-1") => 0,
+                (b'$' | b'=', length) => STRING_BYTES + source.bytes(number(length) as usize).len(),
+                _ => TABLE_BYTES,
+            };
+    }
+    budget::has_room(bytes)
+}
+
 /// The number in a header.
 pub(crate) fn number(line: &[u8]) -> i64 {
     base::number::parse_i64(line).expect("a header of our own is a number")

@@ -218,14 +218,13 @@ unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
             push_answer(state, answer, copy);
             true
         } else {
-            let mut lent = (answer, &memory.bytes[..]);
+            let has_room = !matches!(answer, Answer::Replied) || crate::convert::has_room_for_value(&memory.bytes);
+            let mut lent = has_room.then_some((answer, &memory.bytes[..]));
             ffi::lua_pushvalue(state, ffi::lua_upvalueindex(2));
             ffi::lua_pushlightuserdata(state, (&raw mut lent).cast());
             let is_pushed = ffi::lua_pcall(state, 1, 1, 0) == ffi::LUA_OK;
-            if !is_pushed {
-                memory.shrink();
-                shared.has_lacked_memory.set(true);
-            }
+            memory.shrink();
+            shared.has_lacked_memory.update(|has_lacked| has_lacked || !is_pushed);
             shared.replies.set(memory);
             is_pushed
         };
@@ -233,11 +232,14 @@ unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
     }
 }
 
-/// [`push_answer`] as a Lua function. Its argument points to the answer and the reply.
+/// [`push_answer`] as a Lua function. Its argument points to the answer and the reply, or to `None` if they do not fit.
 unsafe extern "C-unwind" fn push_lent_answer(state: *mut lua_State) -> c_int {
     // SAFETY: no script can reach this function, and `call` keeps both alive. Nothing here is dropped.
     unsafe {
-        let (answer, reply) = *ffi::lua_touserdata(state, 1).cast::<(Answer, &[u8])>();
+        let Some((answer, reply)) = *ffi::lua_touserdata(state, 1).cast::<Option<(Answer, &[u8])>>() else {
+            push(state, b"not enough memory");
+            ffi::lua_error(state)
+        };
         push_answer(state, answer, reply);
     }
     1
