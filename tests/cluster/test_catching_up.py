@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness import LARDER, Http, wait_until
 from tests.harness.releases import OLD, needs_old_release
-from tests.harness.shards import detach, stabilize
+from tests.harness.shards import detach, shards_of, spread, stabilize
 from tests.harness.threads import Background
 from tests.harness.throttle import Throttle
 
@@ -104,6 +104,29 @@ def test_the_probe_and_the_tool_wait_for_a_restarted_voter(start_cluster, db):
         journal = node.dir / ("shards/0001/journal" if db else "journal")
         stored = sum(len(path.read_bytes().rstrip(b"\0")) for path in journal.glob("*.seg"))
         assert VALUE_COUNT * VALUE_BYTES < stored
+
+
+def test_no_shard_is_handed_to_a_voter_that_is_catching_up(start_cluster):
+    """Writes would wait until each attempt has timed out."""
+    cluster = start_cluster("--partitions 4", size=2)
+    with third_member(cluster) as (node, link):
+        spread(cluster, 1, 4)
+        others = [other for other in stabilize(cluster).nodes if other is not node]
+        member = cluster.member_id(node)
+
+        def transfer_count():
+            return sum(other.log().count("transferring leadership; waiting") for other in others)
+
+        assert node.stop() == 0
+        write_values(cluster.leader(), 1)
+        link.bytes_per_second, before = SLOW, transfer_count()
+        node.start()
+        leader = cluster.leader()
+        wait_until(lambda: any(shard["activity"] for shard in shards_of(leader, 1)), "the leaders are to be balanced")
+        assert leader.cli("wait", "--timeout", 3).returncode == 1
+        assert transfer_count() == before
+        link.bytes_per_second = FAST
+        wait_until(lambda: member in [shard["leader"] for shard in shards_of(leader, 1)], "it leads a shard")
 
 
 def test_a_voter_that_falls_behind_later_stays_ready(start_cluster):
