@@ -75,8 +75,9 @@ async fn ask_any_leader(
         }
         tokio::select! {
             reply = ask(cluster, leader, credentials, client) => match reply {
-                Ok(reply) => return Some((leader, reply)),
-                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+                // The others can know the winner of an election before its own commands do.
+                Ok(reply) if !reply.starts_with("-CLUSTERDOWN") => return Some((leader, reply)),
+                _ => tokio::time::sleep(RETRY_INTERVAL).await,
             },
             _ = cluster.await_new_leader(leader) => {}
         }
