@@ -17,7 +17,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from tests.harness import ROOT, Authority, Http, Server, StartServer, free_port, wait_until
+from tests.harness import LARDER, ROOT, Authority, Http, Server, StartServer, free_port, wait_until
 from tests.harness.certificates import EXPIRED, replace
 
 # The server aborts a handshake after 10 seconds, and logs at most one failure a second.
@@ -199,6 +199,21 @@ def test_tls_auth_clients_setting(tls: TlsSetup):
     assert tls.client(tls.expired).ping() is True
     settings.config_set("tls-auth-clients", "yes")
     assert_refused(tls, None, "the client sent no certificate")
+
+
+def test_cluster_wait_tries_again_if_its_connection_closes_in_the_handshake(tls: TlsSetup):
+    """A balancer does that while no node is ready."""
+    with socket.create_server(("127.0.0.1", 0)) as balancer:
+        balancer.settimeout(20)
+        address = ["--host", "127.0.0.1", "--port", str(balancer.getsockname()[1]), "--cacert", str(tls.authority)]
+        with subprocess.Popen([LARDER, "cluster", "wait", *address], stderr=subprocess.PIPE, text=True) as tool:
+            try:
+                # One attempt makes two connections.
+                for _ in range(5):
+                    balancer.accept()[0].close()
+            finally:
+                tool.kill()
+            assert "waiting: " in tool.stderr.read()
 
 
 @pytest.mark.long

@@ -272,6 +272,10 @@ fn handshake(mut client: ClientConnection, socket: &mut TcpStream, address: &str
     while client.is_handshaking() {
         client.complete_io(socket).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => Failure::Io(error),
+            // A stopping node does this, and so does a balancer without a ready node. A tool that waits for them tries again.
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => Failure::Io(
+                io::Error::other("it closed the connection in the TLS handshake; check that this port uses TLS"),
+            ),
             _ => Failure::Refused(format!("{address} did not answer the TLS handshake; check that this port uses TLS")),
         })?;
     }
