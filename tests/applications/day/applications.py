@@ -26,7 +26,7 @@ import pika.exceptions
 import redis
 from pika.adapters.blocking_connection import BlockingChannel
 
-from tests.applications.day.celery_app import create_app
+from tests.applications.day.celery_app import PUT_BACK, create_app
 from tests.applications.day.site import AMQP_DB, BALANCER_HOST, USER, Site
 from tests.harness import ROOT, Background, wait_until
 from tests.harness.nodejs import node_program
@@ -293,7 +293,14 @@ class Celery(Application):
                 worker.kill()
 
     def _tasks_run(self) -> list[str]:
-        return (self.site.home / self.name).read_text().splitlines()
+        """Returns the tasks that have run, without the repetitions that the worker itself has caused.
+
+        When its connection to any Redis server closes, the worker pushes its unacknowledged tasks again, even one
+        that it has just started. It marks these copies. A copy that the server or the publisher made has no mark.
+        """
+        lines = (self.site.home / self.name).read_text().splitlines()
+        put_back = Counter(line.removesuffix(PUT_BACK) for line in lines if line.endswith(PUT_BACK))
+        return list((put_back | Counter(line for line in lines if not line.endswith(PUT_BACK))).elements())
 
     def find(self) -> Counter[str]:
         return Counter(self._tasks_run()) + Counter({LEFT_OVER: self.queue_length()})

@@ -8,6 +8,9 @@ import sys
 
 import celery
 
+# Ends the line of a task that the worker has put back into a Redis queue.
+PUT_BACK = " again"
+
 
 def create_app(broker: str, ca_file: str) -> celery.Celery:
     """Returns an application with default settings, apart from TLS."""
@@ -22,10 +25,11 @@ def main() -> None:
     broker, ca_file, record_file = sys.argv[1:]
     app = create_app(broker, ca_file)
 
-    @app.task(name="note")
-    def note(job: str) -> None:
+    @app.task(name="note", bind=True)
+    def note(task: "celery.Task[[str], None]", job: str) -> None:
+        is_put_back = broker.startswith("rediss:") and (task.request.delivery_info or {}).get("redelivered")
         with open(record_file, "a") as record:
-            record.write(f"{job}\n")
+            record.write(f"{job}{PUT_BACK if is_put_back else ''}\n")
 
     app.worker_main(["worker", "--concurrency", "1"])
 
