@@ -319,6 +319,25 @@ def test_a_client_that_closes_its_sending_side_at_the_end_of_a_freeze_is_served(
         assert read_to_end(recent) == b"+OK\r\n"
 
 
+@pytest.mark.serial
+def test_a_pop_that_a_freeze_has_delayed_obeys_a_pause(start_server):
+    node = start_server(kind=functools.partial(Node, 1, None))
+    with node.connect() as worker, node.connect() as pusher:
+        worker.send(encode("BLPOP", "todo", 0))
+        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", "the worker blocks")
+        node.pause()
+        time.sleep(FREEZE_SECONDS)
+        pusher.send(encode("RPUSH", "todo", "x"))
+        node.resume()
+        wait_until(lambda: "cmdstat_rpush" in node.info("commandstats"), "the push has run")
+        assert node.call("CLIENT", "PAUSE", 600_000, "WRITE") == b"OK"
+        length = node.call("LLEN", "todo")
+        time.sleep(FREEZE_SECONDS)
+        assert node.call("LLEN", "todo") == length
+        assert node.call("CLIENT", "UNPAUSE") == b"OK"
+        assert worker.read() == [b"todo", b"x"]
+
+
 def test_a_node_that_resumes_adds_the_messages_of_a_client_that_has_left_and_removes_none(node):
     observer = amqp.Wire(node.amqp_port)
     removals = {

@@ -11,7 +11,7 @@ import zlib
 
 import pytest
 
-from tests.harness import Connection, Server, free_port, run_larder, wait_until
+from tests.harness import Closed, Connection, Server, free_port, run_larder, wait_until
 from tests.harness.compat import Api, request
 from tests.harness.pair import Pair
 
@@ -387,6 +387,25 @@ def test_hustmq_keeps_messages_on_one_master_and_streams_on_both(pair):
     third.check("pub?queue=s&item=again", 200, b"", Count=None)
     for master in pair.masters:
         Api(master.hustdb_port, "/hustmq/").check("sub?queue=s&idx=4", 200, b"again")
+
+
+@pytest.mark.long
+def test_a_stopping_server_answers_a_put_that_it_has_passed_to_a_master(pair):
+    stopping, port = next(node for node in pair.nodes if node not in pair.masters), free_port()
+    assert stopping.call("CONFIG", "SET", "hustmq-ha-port", port) == b"OK"
+    for master in pair.masters:
+        assert master.call("CLIENT", "PAUSE", 600_000, "WRITE") == b"OK"
+    put = Api(port, "/").send("put?queue=q&item=one")
+    wait_until(lambda: any(int(one.info("clients")["blocked_clients"]) for one in pair.masters), "a master has it")
+    with stopping.connect() as idle:
+        assert idle.call("PING") == b"PONG"
+        stopping.process.terminate()
+        with pytest.raises(Closed):
+            idle.read()
+    for master in pair.masters:
+        assert master.call("CLIENT", "UNPAUSE") == b"OK"
+    assert (put.result()[0], stopping.wait()) == (200, 0)
+    assert sum(master.call("DBSIZE") for master in pair.masters) == 1
 
 
 def test_a_huststore_export_is_imported(start_server):
