@@ -19,6 +19,7 @@ import itertools
 import json
 import random
 import re
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -39,6 +40,7 @@ COUNT = VALUE_BYTES // ELEMENT_BYTES
 NAMED_MAX = 100_000
 LARGEST = 2**40
 FAR = 4_000_000_000
+FLAGS = "--partitions 4 --compression none"
 NOISE = random.Random(0).randbytes(ELEMENT_BYTES - 10)
 
 needs_namespaces = pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
@@ -341,25 +343,51 @@ def is_out_of_memory(reply):
     return isinstance(reply, Refused) and "OOM" in str(reply)
 
 
+def load_value(client, kind, is_paged):
+    for pipeline in encoded_load(kind, is_paged):
+        refusal = re.search(rb"^-.*", call_unparsed(client, pipeline), re.MULTILINE)
+        assert not refusal, refusal[0]
+
+
+def wait_until_paged(server, kind):
+    # The names of jobs and blobs, and the directories of many pages, stay in memory.
+    bytes_max = 32 * MIB if kind.element is element else VALUE_BYTES // 2
+    wait_until(lambda: not kind.is_pageable or used_bytes(server) < bytes_max, "the value has left memory")
+
+
+def prepared_directory(server, kind, is_paged):
+    """Returns a data directory with the value. Adding millions of elements takes much longer than copying it."""
+    with server.connect() as client:
+        load_value(client, kind, is_paged)
+    if is_paged:
+        assert server.call("CONFIG", "SET", "maxmemory", "24mb") == b"OK"
+        wait_until_paged(server, kind)
+    assert server.call("COMPACT") == b"OK"
+    assert server.stop() == 0
+    return server.dir
+
+
 @contextlib.contextmanager
-def loaded(kind, place):
-    """Yields a new server that has the value, and a connection to it. It fails if the server exceeds its limit."""
-    flags, is_paged = "--partitions 4 --compression none", place in ("cached", "paged")
+def loaded(kind, place, directory=None):
+    """Yields a new server that has the value, and a connection to it. It fails if the server exceeds its limit.
+
+    With a `directory`, it starts on a copy of that.
+    """
+    is_paged = place in ("cached", "paged")
     if place == "paged":
-        server = Mapped(flags, sync="os", limit_bytes=LIMIT_BYTES)
+        server = Mapped(FLAGS, sync="os", limit_bytes=LIMIT_BYTES)
     else:
-        server = Confined(flags, f"--maxmemory {24 if is_paged else 144}mb", sync="os", group_bytes=LIMIT_BYTES)
+        server = Confined(FLAGS, f"--maxmemory {24 if is_paged else 144}mb", sync="os", group_bytes=LIMIT_BYTES)
     with server:
+        if directory:
+            shutil.copytree(directory, server.dir, dirs_exist_ok=True)
         server.start()
         with enforced(server, LIMIT_BYTES), server.connect() as client:
             send(client, [("SCRIPT", "LOAD", SCRIPT), ("FUNCTION", "LOAD", LIBRARY)])
-            for pipeline in encoded_load(kind, is_paged):
-                refusal = re.search(rb"^-.*", call_unparsed(client, pipeline), re.MULTILINE)
-                assert not refusal, refusal[0]
-            if is_paged and kind.is_pageable:
-                # The names of jobs and blobs, and the directories of many pages, stay in memory.
-                bytes_max = 32 * MIB if kind.element is element else VALUE_BYTES // 2
-                wait_until(lambda: used_bytes(server) < bytes_max, "the value has left memory")
+            if not directory:
+                load_value(client, kind, is_paged)
+            if is_paged:
+                wait_until_paged(server, kind)
             if place == "cached":
                 assert client.call("CONFIG", "SET", "maxmemory", "144mb") == b"OK"
             yield server, client
@@ -421,13 +449,17 @@ def test_every_command_is_generated_or_left_out_for_a_reason(server):
 @pytest.mark.timeout(900)
 @needs_namespaces
 @pytest.mark.parametrize(("name", "place"), CASES)
-def test_each_command_fits_or_changes_nothing(server, name, place):
+def test_each_command_fits_or_changes_nothing(server, start_server, name, place):
     kind, is_paged = (TYPES | SMALL_TYPES)[name], place in ("cached", "paged")
     commands = commands_of(server, kind)
+    # After a start, keys and blobs would be cold instead of in memory.
+    is_prepared = name in (SMALL_TYPES if is_paged else ("small-stream", "small-queue"))
+    directory = prepared_directory(start_server(FLAGS, sync="os"), kind, is_paged) if is_prepared else None
     while commands:
-        with loaded(kind, place) as (limited, client):
+        with loaded(kind, place, directory) as (limited, client):
             full_size, loaded_bytes, is_intact = state(client, kind)[0], used_bytes(limited), True
             print(f"loaded {loaded_bytes // MIB} MiB")
+            assert is_paged or not is_prepared or VALUE_BYTES * 3 // 4 < loaded_bytes
             while commands and is_intact:
                 command, before = commands.pop(0), state(client, kind)
                 words = tuple(completed(command.words, limited, client, server))
