@@ -545,6 +545,20 @@ def test_a_script_whose_result_does_not_fit_is_undone(start_server):
 
 @pytest.mark.long
 @pytest.mark.serial
+def test_a_script_is_refused_a_reply_only_if_its_lua_value_does_not_fit(start_server):
+    server, count = start_server(kind=Mapped, sync="os"), 2**20 + 1
+    with server.connect() as client:
+        send(client, (("SADD", "set", *range(first, min(first + 5000, count))) for first in range(0, count, 5000)))
+        # The table of a RESP3 set doubles at the last member.
+        reply = client.call("EVAL", "redis.setresp(3) redis.call('SMEMBERS', KEYS[1]) return 1", 1, "set")
+        assert reply == 1 or "memory" in str(reply)
+        assert client.call("DEL", "set") == 1
+        send(client, [("RPUSH", "list", *["same"] * 5000)] * 800)
+        assert client.call("EVAL", "return #redis.call('LRANGE', KEYS[1], 0, -1)", 1, "list") == 4_000_000
+
+
+@pytest.mark.long
+@pytest.mark.serial
 def test_a_read_of_several_streams_that_does_not_fit_delivers_nothing():
     with loaded(TYPES["stream"], "memory") as (_, client):
         send(client, [("XADD", "{k}small", "1-1", "field", 1), ("XGROUP", "CREATE", "{k}small", "new", 0)])

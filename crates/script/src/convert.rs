@@ -90,16 +90,24 @@ pub(crate) fn has_room_for_value(reply: &[u8]) -> bool {
     const SLOT_BYTES: usize = 16;
     /// A string's header, its padding, and its slots in Lua's table of strings while that doubles.
     const STRING_BYTES: usize = 48;
-    const TABLE_BYTES: usize = 64;
+    /// A table with one field.
+    const TABLE_BYTES: usize = 104;
+    /// An entry of a map or a set, in the old and the new array while its table doubles.
+    const ENTRY_BYTES: usize = 120;
     if reply.len() <= REPLY_KEPT_BYTES_MAX {
         return true;
     }
-    let (mut source, mut bytes) = (Source::of(reply), 0);
+    let (mut source, mut bytes, mut previous) = (Source::of(reply), 0, &b""[..]);
     while !source.rest.is_empty() {
         bytes += SLOT_BYTES
             + match source.line() {
                 (b':' | b'_' | b'#', _) | (b'$' | b'*', b"-1") => 0,
-                (b'$' | b'=', length) => STRING_BYTES + source.bytes(number(length) as usize).len(),
+                (b'$' | b'=', length) => {
+                    // Lua stores equal strings once.
+                    let text = source.bytes(number(length) as usize);
+                    if std::mem::replace(&mut previous, text) == text { 0 } else { STRING_BYTES + text.len() }
+                }
+                (b'%' | b'~', count) => 2 * TABLE_BYTES + number(count) as usize * ENTRY_BYTES,
                 _ => TABLE_BYTES,
             };
     }
