@@ -24,7 +24,7 @@ use std::time::Duration;
 
 /// Pause between two decisions.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A member that lacks at most this many entries has caught up.
+/// A learner that lacks at most this many entries has caught up.
 const LAG_ENTRIES_MAX: u64 = 100;
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -127,16 +127,11 @@ pub(crate) async fn maintain(coordinator: Arc<Coordinator>) {
     }
 }
 
-/// Whether a member has nearly all of the leader's log.
-pub(crate) fn is_close_behind(view: &View, one: &MemberStatus) -> bool {
-    view.last.index <= one.stored + LAG_ENTRIES_MAX
-}
-
 /// The learners that may become voters.
 pub(crate) fn caught_up(view: &View) -> impl Iterator<Item = MemberId> {
     let has_caught_up = |one: &&MemberStatus| {
         one.member.role == Role::Learner
-            && is_close_behind(view, one)
+            && view.last.index <= one.stored + LAG_ENTRIES_MAX
             && 0 < one.stored
             && !one.lacks_blob_files
             && one.silent_ns.is_some_and(|silent| silent < ELECTION.as_nanos() as u64)

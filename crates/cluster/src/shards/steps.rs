@@ -5,7 +5,6 @@
 use super::{ShardManager, split};
 use crate::member::coordinator::Coordinator;
 use crate::member::copy::change_members;
-use crate::replicas::is_close_behind;
 use base::{Reader, Truncated};
 use keyspace::Share;
 use net::rpc::Kind;
@@ -66,8 +65,7 @@ pub(super) async fn activate(server: &Arc<Server>, share: Share) -> Result<(), S
 async fn change(server: &Server, action: Action, expected: &Membership) -> Result<(), String> {
     let (node, cluster) = (&server.node, server.node.cluster.as_ref().ok_or("this node does not belong to a cluster")?);
     let can_lead = |to| {
-        let voter = ShardManager::of(server).successors(cluster).into_iter().find(|voter| voter.member.id == to);
-        voter.is_some_and(|voter| !voter.is_catching_up && is_close_behind(&cluster.cached_view(), &voter))
+        ShardManager::of(server).successors(cluster).iter().any(|voter| voter.member.id == to && !voter.is_catching_up)
     };
     for operation in operations(server.shard(), &cluster.members(), action, expected)? {
         if matches!(operation, Operation::Transfer(_)) {
@@ -75,7 +73,7 @@ async fn change(server: &Server, action: Action, expected: &Membership) -> Resul
         }
         let done = match operation {
             Operation::Change(change) => change_members(node, change).await,
-            // Writes wait during a transfer, and one to a node that has just stopped or is far behind would only time out.
+            // Writes wait during a transfer, and one to a node that has just stopped or still catches up would only time out.
             Operation::Transfer(to) if !can_lead(to) => Err(format!("node {} cannot lead now", node_of(to))),
             Operation::Transfer(to) => {
                 let transferred = cluster.transfer_leadership(Some(to), TRANSFER_TIME_MAX).await;
