@@ -96,3 +96,15 @@ def test_the_management_api_counts_delayed_messages(channel, api):
     assert waiting() == 2
     listed = api.request("GET", "/api/exchanges").json()
     assert {one["name"]: one["messages_delayed"] for one in listed if "messages_delayed" in one} == {"x": 2}
+
+
+def test_a_frame_may_have_as_much_payload_as_frame_max(broker):
+    """AMQPStorm and rabbitpy send such frames."""
+    wire, body = raw.Wire(broker.amqp_port), bytes(raw.PART_BYTES + 8)
+    wire.declare("queue")
+    for payload in (body, body + b"x"):
+        head = raw.message("queue", payload)[: -len(payload) - 16]
+        wire.socket.sendall(head + raw.frame(raw.BODY, 1, payload))
+    with pytest.raises(ConnectionError, match="FRAME_ERROR"):
+        wire.wait(raw.ACK)
+    wait_until(lambda: broker.length("queue") == 1, "only the first message is stored")

@@ -102,7 +102,8 @@ pub fn read(input: &[u8], frame_bytes_max: usize) -> Result<Option<(Frame<'_>, u
     };
     let channel = u16::from_be_bytes([head[1], head[2]]);
     let bytes = u32::from_be_bytes([head[3], head[4], head[5], head[6]]) as usize;
-    if frame_bytes_max < bytes.saturating_add(FRAME_OVERHEAD_BYTES) {
+    // The limit is for the whole frame, but some clients fill it with payload, and RabbitMQ accepts that.
+    if frame_bytes_max < bytes {
         return Err(Invalid::TooLarge(bytes));
     }
     match rest.get(bytes) {
@@ -197,7 +198,8 @@ mod tests {
         }
         let frame = Frame { kind: FrameKind::Method, channel: 7, payload: b"\0\x14\0\x0a\0" };
         assert_eq!(read(&bytes, 4096), Ok(Some((frame, bytes.len()))));
-        assert_eq!(read(&bytes, 12), Err(Invalid::TooLarge(5)));
+        assert_eq!(read(&bytes, 5), Ok(Some((frame, bytes.len()))));
+        assert_eq!(read(&bytes, 4), Err(Invalid::TooLarge(5)));
         *bytes.last_mut().unwrap() = 0;
         assert_eq!(read(&bytes, 4096), Err(Invalid::End));
         assert_eq!(read(b"GET / HTTP/1.1\r\n", 4096), Err(Invalid::Kind(b'G')));
