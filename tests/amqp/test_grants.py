@@ -247,6 +247,17 @@ def test_strict_permissions_take_away_what_only_the_rules_allow(broker, channel)
         assert (may(broker, "own", send()), status(broker, "own", "GET", "queues")) == (True, 200)
 
 
+def test_with_strict_permissions_a_passive_declaration_needs_some_permission_on_its_name(broker, channel):
+    channel.queue_declare("secret")
+    channel.exchange_declare("secret")
+    for number, permission in enumerate([(OPEN,) * 3, (".*", "", ""), ("", ".*", ""), ("", "", ".*")]):
+        add_user(broker, f"user{number}", permission)
+    for value, expected in (("no", [True] * 4), ("yes", [False, True, True, True])):
+        assert broker.call("CONFIG", "SET", "amqp-strict-permissions", value) == b"OK"
+        for action in (lambda one: count(one, "secret"), lambda one: one.exchange_declare("secret", passive=True)):
+            assert [may(broker, f"user{number}", action) for number in range(4)] == expected
+
+
 @pytest.mark.long
 @needs_360ad26
 def test_the_users_of_an_earlier_release_stay_as_they_are(start_server):

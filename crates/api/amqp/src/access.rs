@@ -173,11 +173,14 @@ impl Access {
 
     /// Refuses a name for which the user lacks a permission, and records that in ACL LOG.
     pub fn check(&self, permission: Permission, resource: Resource, name: &[u8]) -> Result<(), Refusal> {
-        if self.is_limited() && self.is_granted(permission, name) {
-            Ok(())
+        let is_granted = |permission| self.is_limited() && self.is_granted(permission, name);
+        // Since 4.2.7, RabbitMQ needs some permission on a name to show it.
+        let has_grant = if permission == Permission::Inspect && is_strict(&self.server) {
+            [Permission::Create, Permission::Write, Permission::Read].into_iter().any(is_granted)
         } else {
-            self.check_rules(permission, resource, name)
-        }
+            is_granted(permission)
+        };
+        if has_grant { Ok(()) } else { self.check_rules(permission, resource, name) }
     }
 
     /// As [`Access::check`], without the user's grant.
