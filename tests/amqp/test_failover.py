@@ -618,3 +618,12 @@ def test_before_the_upgrade_a_new_leader_closes_connections_and_requeues(start_c
             receive_until(channel, lambda: False)
     with open_channel(cluster.leader()) as channel:
         assert count(channel, queue) == 1
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_connection_that_an_operator_closes_gets_code_320(cluster, role):
+    node = getattr(cluster, role)()
+    wire = amqp.Wire(node.amqp_port, host=node.host)
+    name = "{}:{}".format(*wire.socket.getsockname())
+    wait_until(lambda: manage(node, "DELETE", f"connections/{name}").status == 204, "the connection is listed")
+    assert struct.unpack_from(">H", wire.wait(amqp.CLOSE)) == (320,)

@@ -107,8 +107,10 @@ def test_client_kill_disconnects_a_consumer_at_once(broker, wire):
     wire.wait(amqp.DELIVER)
     pause(broker)
     assert broker.call("CLIENT", "KILL", "ID", *client_ids(broker)) == 1
+    with pytest.raises(ConnectionError, match="CONNECTION_FORCED"):
+        wire.wait(amqp.DELIVER)
     with pytest.raises(ConnectionError):
-        wire.wait(amqp.CLOSE)
+        wire.frame()
     broker.call("CLIENT", "UNPAUSE")
     wait_until(lambda: broker.length("work") == 1, "the message is requeued")
 

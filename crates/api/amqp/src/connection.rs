@@ -244,7 +244,9 @@ impl AmqpConnection {
             }
         };
         tracing::debug!(?end, "AMQP connection closed");
-        if matches!(end, End::Killed) && self.executor.client().is_stopping() {
+        if matches!(end, End::Killed) && self.executor.client().was_aborted() {
+            Box::pin(self.close_killed()).await;
+        } else if matches!(end, End::Killed) && self.executor.client().is_stopping() {
             Box::pin(self.close_overdue()).await;
         }
         if self.writes_wait()

@@ -19,9 +19,17 @@ use wire::amqp::{self, Method};
 /// Acknowledgements are awaited until this much of `drain-timeout` is left for the close.
 const CLOSE_TIME: Duration = Duration::from_secs(1);
 
+/// The reason for the close of a connection that an operator has killed.
+pub(crate) const KILLED: &str = "broker forced connection closure";
+
 /// Appends the connection.close of a stopping node.
 pub(crate) fn write_close(out: &mut Vec<u8>) {
-    let Refusal { code, text } = Refusal::connection_forced("broker forced connection closure with reason 'shutdown'");
+    write_forced_close(out, "broker forced connection closure with reason 'shutdown'");
+}
+
+/// Appends a connection.close with code 320.
+pub(crate) fn write_forced_close(out: &mut Vec<u8>, reason: &str) {
+    let Refusal { code, text } = Refusal::connection_forced(reason);
     amqp::write_method(out, 0, &Method::Close { code, text: text.as_bytes(), class: 0, method: 0 });
 }
 
@@ -76,6 +84,18 @@ impl AmqpConnection {
             return Err(self.close_gracefully(End::Closed).await);
         }
         Ok(())
+    }
+
+    /// Sends connection.close to a killed client, if its socket takes that at once.
+    pub(super) async fn close_killed(&mut self) {
+        let is_open = self.stage() == Stage::Ready;
+        if is_open && let Peer::Client(socket, unsent) = &mut self.peer {
+            let mut out = Vec::new();
+            write_forced_close(&mut out, KILLED);
+            unsent.add(&mut out);
+            // The connection ends in either case.
+            _ = socket.send_some(unsent).await;
+        }
     }
 
     /// Sends the confirms and connection.close, when the time for the drain is over.

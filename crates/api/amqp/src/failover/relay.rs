@@ -11,7 +11,6 @@ use super::backlog::Backlog;
 use super::link::{Farewell, Link, Message, Opening, PING_INTERVAL, Progress, Report, Settings};
 use super::mirror::Mirror;
 use crate::peer::linger;
-use crate::refusal::Refusal;
 use crate::stop;
 use base::Truncated;
 use budget::Reservation;
@@ -28,7 +27,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
-use wire::amqp::{self, Method};
+use wire::amqp;
 
 /// A connection is closed if it has had no report for this long, and no link to a known leader for [`LEADERLESS_TIME_MAX`].
 const UNREPORTED_TIME_MAX: Duration = Duration::from_secs(12);
@@ -356,11 +355,14 @@ impl Relay {
     /// Queues connection.close, because no session can continue.
     fn give_up(&mut self, reason: &str) -> Farewell {
         self.server.statistics.failures.note(Failure::Unavailable, reason);
-        let Refusal { code, text } = Refusal::connection_forced(reason);
-        let mut out = Vec::new();
-        amqp::write_method(&mut out, 0, &Method::Close { code, text: text.as_bytes(), class: 0, method: 0 });
-        self.unsent.add(&mut out);
+        self.add_close(reason);
         Farewell::ByServer
+    }
+
+    fn add_close(&mut self, reason: &str) {
+        let mut out = Vec::new();
+        stop::write_forced_close(&mut out, reason);
+        self.unsent.add(&mut out);
     }
 
     /// Lets a roll call show that no session will continue the connection.
@@ -371,11 +373,15 @@ impl Relay {
     /// Ends the client's stream. Errors are ignored, because the connection ends in any case.
     async fn close(&mut self, farewell: Farewell) -> ControlFlow<()> {
         self.unlist();
+        // It was killed here, or its session was.
+        let is_killed = self.socket.client().was_aborted() || !self.is_client_gone;
         if self.socket.client().is_overdue() {
             let mut out = Vec::new();
             stop::write_close(&mut out);
             self.unsent.add(&mut out);
             _ = self.socket.send_rest(&mut self.unsent).await;
+        } else if farewell == Farewell::Abrupt && is_killed && !self.socket.client().is_stopping() {
+            self.add_close(stop::KILLED);
         }
         _ = self.socket.send_some(&mut self.unsent).await;
         if farewell != Farewell::Abrupt {
