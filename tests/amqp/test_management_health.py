@@ -125,3 +125,10 @@ def test_each_member_of_a_cluster_answers_for_itself(start_cluster):
     for path in ("is-in-service", "virtual-hosts", "local-alarms", "alarms"):
         wait_until(lambda path=path: check(second, path)[1].get("status") == "failed", f"{path} fails")
     assert check(second, "protocol-listener/amqp")[0] == 200
+
+
+def test_a_node_shows_its_resources(broker):
+    [node] = manage(broker, "GET", "nodes").json()
+    assert 0 < node["mem_used"] < node["mem_limit"] and 0 < node["disk_free"]
+    assert 0 < node["sockets_used"] < node["sockets_total"]
+    assert node["os_pid"] == str(broker.pid)

@@ -7,7 +7,7 @@ import pytest
 from pika import BasicProperties
 from pika.exceptions import ChannelClosedByBroker, UnroutableError
 
-from tests.amqp.support import DLK, DLX, QUORUM, consume, count, drain, get, publish, receive_until
+from tests.amqp.support import DLK, DLX, QUORUM, consume, count, drain, get, manage, publish, receive_until
 from tests.harness import wait_until
 
 REPLY_TO = "amq.rabbitmq.reply-to"
@@ -159,3 +159,12 @@ def test_no_local_has_no_effect(broker):
         channel.basic_publish(amqp.Message("own"), routing_key="q")
         connection.drain_events(timeout=60)
     assert [message.body for message in got] == ["own"]
+
+
+def test_the_management_api_lists_the_bindings_of_an_exchange(broker, channel):
+    channel.exchange_declare("middle")
+    channel.queue_declare("middle")
+    channel.exchange_bind("middle", "amq.direct", "in")
+    channel.queue_bind("middle", "middle", "out")
+    for path, keys in (("middle/bindings/source", ["out"]), ("middle/bindings/destination", ["in"]), ("amq.default/bindings/source", ["middle"])):
+        assert [one["routing_key"] for one in manage(broker, "GET", f"exchanges/%2F/{path}").json()] == keys

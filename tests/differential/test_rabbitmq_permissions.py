@@ -129,6 +129,7 @@ READS = """
     queues/{shop}/{own-queue} queues/{shop}/{other-queue} queues/{mail}/{letters} queues/{shop}/{other-queue}/bindings
     exchanges exchanges/{shop} exchanges/{shop}/{other-exchange} bindings bindings/{shop}
     bindings/{shop}/e/{other-exchange}/{q}/{other-queue} policies policies/{shop} policies/{shop}/{policy}
+    exchanges/{shop}/{other-exchange}/bindings/source exchanges/{shop}/{other-exchange}/bindings/destination
     definitions definitions/{shop} users users/without-permissions users/{bob} users/{bob}/permissions permissions
     permissions/{shop}/{bob} vhosts/{shop}/permissions users/{bob}/topic-permissions vhosts/{shop}/topic-permissions
     topic-permissions topic-permissions/{shop}/{bob} vhost-limits user-limits parameters global-parameters operator-policies
@@ -366,11 +367,18 @@ def union(theirs: Any, by_rules: Any) -> Any:
     return by_rules if theirs in (REFUSED, 403, 530) and by_rules not in (REFUSED, 403, 530) else theirs
 
 
+def is_hidden(user: User, request: str) -> bool:
+    """Whether RabbitMQ 4.2.7, unlike the releases that run here, refuses a passive declaration: the user has no permission on its name."""
+    found = re.fullmatch(r"passive (\w+) \((\w+)\)", request)
+    return bool(found) and not any(one and re.search(one, f"{found[2]}-{found[1]}") for one in user.permission or ())
+
+
 def compare(rabbitmq: Target, larder: tuple[Server, Target], user: User, run: Any) -> None:
     rabbitmq.prepare(user)
     theirs = run(rabbitmq)
     strict, default, by_rules = outcomes_of(larder, user, run)
-    assert {name: (strict[name], outcome) for name, outcome in theirs.items() if strict[name] != outcome} == {}
+    latest = {name: 403 if outcome == 200 and is_hidden(user, name) else outcome for name, outcome in theirs.items()}
+    assert {name: (strict[name], outcome) for name, outcome in latest.items() if strict[name] != outcome} == {}
     expected = {name: union(outcome, by_rules[name]) for name, outcome in theirs.items() if not name.endswith(LISTED_ITEMS)}
     assert {name: (default[name], outcome) for name, outcome in expected.items() if default[name] != outcome} == {}
 

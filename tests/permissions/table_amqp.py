@@ -129,6 +129,8 @@ ROUTES = {
         GET topic-permissions; GET topic-permissions/{vhost:%2F}
         GET aliveness-test/{vhost:%2F}; GET connections; GET queues/{vhost:%2F}/{name:other-queue}/bindings
         GET bindings/{vhost:%2F}/e/{source:exchange}/{kind:q}/{name:queue}
+        GET exchanges/{vhost:%2F}/{name:other-exchange}/bindings/source
+        GET exchanges/{vhost:%2F}/{name:other-exchange}/bindings/destination
     """,
     LISTING: """
         GET queues; GET queues/{vhost:%2F}; GET exchanges; GET exchanges/{vhost:%2F}; GET bindings

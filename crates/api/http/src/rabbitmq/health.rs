@@ -68,6 +68,11 @@ pub fn nodes(ctx: &mut Context<'_>) -> Vec<Json> {
         });
         if has_figures && member == server.member() {
             node["mem_used"] = process::resident_bytes().into();
+            node["mem_limit"] = env::cgroup::memory_bytes_max().into();
+            node["disk_free"] = server.disk_free_bytes().into();
+            node["sockets_used"] = server.clients.count().into();
+            node["sockets_total"] = server.settings.number(const { SettingId::of("maxclients") }).into();
+            node["os_pid"] = std::process::id().to_string().into();
             node["uptime"] = ((server.statistics.uptime_seconds() * 1000.0) as u64).into();
         }
         node

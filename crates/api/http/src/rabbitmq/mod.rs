@@ -298,6 +298,12 @@ async fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, CallEr
             let is_its = |one: &Json| one["destination"] == *name && one["destination_type"] == "queue";
             Some(bindings(&vhosts[0]).into_iter().filter(is_its).collect())
         }
+        ["exchanges", _, name, "bindings", "source" | "destination"] => {
+            let end = segments[4];
+            let name = if name == "amq.default" { "" } else { name };
+            let is_its = |one: &Json| one[end] == *name && (end == "source" || one["destination_type"] == "exchange");
+            Some(bindings(&vhosts[0]).into_iter().filter(is_its).collect())
+        }
         ["bindings", _, "e", source, kind @ ("q" | "e"), target] => {
             let kind = if kind == "q" { "queue" } else { "exchange" };
             let is_it = |one: &Json| {
