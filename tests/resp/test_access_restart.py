@@ -102,3 +102,16 @@ def test_a_replicated_key_has_the_initial_frequency(start_cluster):
     assert cluster.leader().call("SET", "key", 1) == b"OK"
     cluster.make_leader(follower)
     assert follower.call("OBJECT", "FREQ", "key") == 5
+
+
+@pytest.mark.parametrize("wrap", [list, lambda commands: [("MULTI",), *commands, ("EXEC",)]], ids=["pipeline", "transaction"])
+@pytest.mark.parametrize("command", [("GET",), ("SET", "x")], ids=["GET", "SET"])
+def test_each_use_in_a_batch_can_raise_the_frequency(start_server, wrap, command):
+    """A thousand uses raise the counter from 5 to about 19."""
+    server, frequencies = start_server("--maxmemory-policy allkeys-lfu"), []
+    with server.connect() as client:
+        for key in range(9):
+            client.call("SET", key, "x")
+            client.pipeline(wrap([(command[0], key, *command[1:])] * 1000))
+            frequencies.append(client.call("OBJECT", "FREQ", key))
+    assert 14 <= sorted(frequencies)[4] <= 25, frequencies

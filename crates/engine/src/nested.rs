@@ -134,6 +134,7 @@ impl<'c> Call<'c> {
         }
         self.tx.set_db(self.session.db);
         self.tx.set_no_touch(self.session.no_touch);
+        self.tx.draw_again();
         // A move probes its target with a read, but a missing target is no miss.
         let is_probe = self.session.probes && spec.route.dispatch == Dispatch::OneShard;
         self.tx.report_misses(spec.flags.has(Flags::READONLY) && !is_probe);

@@ -166,7 +166,9 @@ impl<'e> Runner<'e> {
             if is_alone { Reply::with_apart(out, session.protocol, apart) } else { Reply::new(out, session.protocol) };
         let only_reads = is_alone && flags.has(Flags::READONLY);
         let reply = reply.limited(memory, only_reads);
-        let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
+        session.run_count = session.run_count.wrapping_add(1);
+        let clock = moment.clock.drawn(session.run_count);
+        let begin = Begin { db: session.db, now: moment.now, clock, no_touch: session.no_touch };
         let expected =
             Expected { hashed: hashed.cursor(), purpose: if only_reads { Purpose::Read } else { Purpose::Change } };
         let call = Call {

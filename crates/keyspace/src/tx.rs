@@ -551,6 +551,12 @@ impl<'a> Tx<'a> {
         self.set_access(found, self.clock.touched(self.entry(found).access()));
     }
 
+    /// Draws another random number for the access clocks. Call it before each command of a transaction.
+    #[inline]
+    pub fn draw_again(&mut self) {
+        self.clock = self.clock.drawn(1);
+    }
+
     /// Sets a key's access clock (RESTORE … IDLETIME, FREQ).
     pub fn set_access(&mut self, found: FoundKey, access: u32) {
         self.parts[usize::from(found.part)].guard.db_mut(found.db).touch(found.place, access);

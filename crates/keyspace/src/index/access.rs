@@ -44,6 +44,17 @@ impl AccessClock {
         }
     }
 
+    /// The same clock with another random number for each `index`. The commands of a pipeline or transaction share a moment.
+    #[inline]
+    #[must_use]
+    pub fn drawn(self, index: u64) -> AccessClock {
+        if self.frequency.is_none() {
+            return self;
+        }
+        let random = (self.random ^ index).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        AccessClock { random: random ^ random >> 32, ..self }
+    }
+
     /// Access clock of a key that is used now and had `access` before.
     #[inline]
     pub fn touched(&self, access: u32) -> u32 {
