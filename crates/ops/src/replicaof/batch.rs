@@ -2,6 +2,7 @@
 //!
 //! The commands see expired keys, as on a replica of Redis: they ran on the primary while these keys existed.
 
+use super::exact::is_exact;
 use super::link::{PrimaryConnection, Stop, WritePermit};
 use base::DbId;
 use commands::groups::table;
@@ -18,9 +19,6 @@ use wire::args::{Args, ArgsQueue, Ranges};
 
 /// Bytes of a name that a message shows.
 const SHOWN_BYTES_MAX: usize = 100;
-
-/// What to do about data that Larder cannot store.
-pub(super) const REMOVE_IT: &str = "Remove such keys from the primary, and run REPLICAOF with REPLACE";
 
 /// A place between two commands of the stream, outside MULTI.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -99,14 +97,20 @@ impl Batch {
         Boundary { offset, db }: Boundary,
         resume: Option<Boundary>,
     ) -> Result<(), String> {
-        table().find(args.at(0)).ok_or_else(|| format!("Larder does not have this command. {REMOVE_IT}"))?;
         self.args.push(args.iter());
         let resolved = resolve_internal(table(), &self.args.args(self.steps.len()));
         let resolved = resolved.map_err(|error| error.reply().to_owned())?;
         ensure_replicable(resolved)?;
-        let is_inexact = resolved.spec.group == Group::Json && !commands::documents::is_portable(resolved.spec, args);
+        let is_inexact = !is_exact(resolved, args);
         self.steps.push(Step { resolved, db, resume, offset, is_inexact, is_skipped: false });
         Ok(())
+    }
+
+    /// Adds a step that makes keys stale, in place of a command that Larder lacks. They must be fetchable, so that it is skipped.
+    pub(super) fn push_stale(&mut self, keys: &[Vec<u8>], Boundary { offset, db }: Boundary, resume: Option<Boundary>) {
+        self.args.push(std::iter::once(&b"UNLINK"[..]).chain(keys.iter().map(Vec::as_slice)));
+        let resolved = Resolved::of(table(), "unlink");
+        self.steps.push(Step { resolved, db, resume, offset, is_inexact: true, is_skipped: false });
     }
 
     /// Runs commands in one transaction, up to the first that fails or its MULTI. `update` changes the stored state in the same
@@ -196,7 +200,10 @@ fn ensure_replicable(Resolved { row, spec }: Resolved) -> Result<(), &'static st
     if spec.scope == Scope::Script {
         return Err("Larder follows only the effects of scripts; set `lua-replicate-commands yes` on the primary");
     }
-    if spec.since.starts_with("larder") || matches!(spec.group, Group::Queue | Group::Blob) {
+    if spec.since.starts_with("larder")
+        || matches!(spec.group, Group::Queue | Group::Blob)
+        || row.spec.name == "cluster"
+    {
         return Err("Larder's command of this name is not Redis's");
     }
     // Redis 6 also sends SCRIPT LOAD and SCRIPT FLUSH.

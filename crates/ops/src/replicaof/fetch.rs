@@ -17,6 +17,7 @@ use config::redact::without_arguments;
 use env::{Clock, RealClock};
 use std::io::{self, BufRead, BufReader, Read};
 use std::time::{Duration, Instant};
+use wire::args::Args;
 
 /// The keys of one fetch. The number starts at 1, and doubles while the values are small, because DUMP blocks the primary.
 const KEY_COUNT_MAX: usize = 1024;
@@ -34,7 +35,7 @@ const MODULE_TYPE: u8 = 7;
 
 /// Why a fetch has failed.
 pub(super) enum FetchError {
-    /// The primary does not let this user run a command, with this error.
+    /// The primary refuses a command for good, with this error.
     Forbidden(String),
     /// The next attempt may succeed.
     Transient(String),
@@ -127,6 +128,18 @@ impl<'f> Fetcher<'f> {
         }
         let offset = field("master_repl_offset").and_then(|digits| digits.parse().ok()).ok_or_else(malformed)?;
         Ok(Fetched { offset, values, time: begun.elapsed(), memory })
+    }
+
+    /// Asks for the keys of a command. After an error, drop the fetcher.
+    pub(super) fn keys_of(&mut self, args: &Args<'_>) -> Result<Vec<Vec<u8>>, FetchError> {
+        let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(args.iter()).collect();
+        self.reader.get_mut().send_all(&[command(&words)])?;
+        let count = match self.line() {
+            Err(FetchError::Transient(error)) if error.starts_with("ERR") => return Err(FetchError::Forbidden(error)),
+            line => parse_i64(&line?).filter(|count| (1..args.count() as i64).contains(count)),
+        };
+        let count = count.ok_or_else(|| FetchError::Forbidden("the primary names none".to_owned()))?;
+        (0..count).map(|_| self.bulk(|_| true)?.ok_or_else(malformed)).collect()
     }
 
     /// The next line without its first byte, unless it is an error.

@@ -11,7 +11,8 @@
 //! | `connection.rs` | the socket and the handshake |
 //! | `snapshot.rs` | the full sync |
 //! | `stream.rs`, `batch.rs` | apply the primary's commands |
-//! | `stale.rs` | marks the keys whose commands cannot be repeated exactly |
+//! | `exact.rs` | the commands that can be repeated exactly |
+//! | `stale.rs` | marks the keys of the others |
 //! | `repair.rs`, `fetch.rs` | fetch their values |
 //! | `plan.rs`, `rewrite.rs` | turn them into transactions, if there are several shards |
 //! | `shards.rs` | commits those |
@@ -26,6 +27,7 @@
 
 mod batch;
 mod connection;
+mod exact;
 mod fetch;
 mod link;
 mod plan;

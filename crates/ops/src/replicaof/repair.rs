@@ -2,10 +2,14 @@
 //!
 //! Invariant: at most one fetch waits for its offset, and it has the oldest marks.
 
+use super::exact::is_fetchable;
 use super::fetch::{FetchError, Fetched, Fetcher};
 use super::link::{PrimaryConnection, Stop};
-use super::stale::Marks;
+use super::stale::{Marks, Name};
+use base::DbId;
+use node::manifest::Features;
 use std::time::{Duration, Instant};
+use wire::args::Args;
 
 /// The pause after a fetch that has left no older mark. It grows with the fetch's time, so that a busy key loads the primary little.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -69,20 +73,63 @@ impl<'r> Repair<'r> {
         if was_allowed == self.is_allowed { Ok(()) } else { self.marks.remove(self.link, 0, self.fetched.is_some()) }
     }
 
+    /// Returns the keys of a command that Larder lacks. The inner error says why they cannot be fetched.
+    pub(super) fn keys_of_unknown(
+        &mut self,
+        args: &Args<'_>,
+        db: DbId,
+        id: &str,
+    ) -> Result<Result<Vec<Vec<u8>>, String>, Stop> {
+        if !is_fetchable(args.at(0)) {
+            return Ok(Err(
+                "it belongs to a module. Remove such keys from the primary, and run REPLICAOF with REPLACE".to_owned(),
+            ));
+        }
+        if !self.link.server.node.features.is_enabled(Features::REDIS_8) {
+            return Ok(Err("that needs `larder cluster upgrade`".to_owned()));
+        }
+        let is_proven = self.is_allowed == Some(true);
+        let asked = self.ask(|fetcher, _| {
+            let keys = fetcher.keys_of(args)?;
+            if !is_proven {
+                fetcher.fetch(std::iter::once(&Name::new(db, &keys[0])), id)?;
+            }
+            Ok(keys)
+        })?;
+        match asked {
+            Ok(keys) => {
+                if self.is_allowed.replace(true) == Some(false) {
+                    self.marks.remove(self.link, 0, true)?;
+                }
+                Ok(Ok(keys))
+            }
+            Err(FetchError::Forbidden(error)) => Ok(Err(error)),
+            Err(FetchError::Transient(error)) => {
+                Err(Stop::Broken(format!("cannot ask for the keys of a command: {error}")))
+            }
+        }
+    }
+
+    /// Makes a request on the second connection.
+    fn ask<T>(
+        &mut self,
+        request: impl Fn(&mut Fetcher<'r>, &Marks) -> Result<T, FetchError>,
+    ) -> Result<Result<T, FetchError>, Stop> {
+        // The primary may have closed a connection that was idle.
+        if let Some(Ok(reply)) = self.fetcher.as_mut().map(|fetcher| request(fetcher, &self.marks)) {
+            return Ok(Ok(reply));
+        }
+        match Fetcher::open(self.link) {
+            Ok(fetcher) => Ok(request(self.fetcher.insert(fetcher), &self.marks)),
+            Err(Stop::Broken(error)) => Ok(Err(FetchError::Transient(error))),
+            Err(stop) => Err(stop),
+        }
+    }
+
     /// Returns `None` if it fails, and none has succeeded before.
     fn try_fetch(&mut self, id: &str) -> Result<Option<Fetched>, Stop> {
-        let (link, names) = (self.link, || self.marks.names());
-        // The primary may have closed a connection that was idle.
-        let reused = self.fetcher.as_mut().and_then(|fetcher| fetcher.fetch(names(), id).ok());
-        let fetched = match reused {
-            Some(fetched) => Ok(fetched),
-            None => match Fetcher::open(link) {
-                Ok(fetcher) => self.fetcher.insert(fetcher).fetch(names(), id),
-                Err(Stop::Broken(error)) => Err(FetchError::Transient(error)),
-                Err(stop) => return Err(stop),
-            },
-        };
-        match fetched {
+        let link = self.link;
+        match self.ask(|fetcher, marks| fetcher.fetch(marks.names(), id))? {
             Ok(fetched) => {
                 self.is_allowed = Some(true);
                 link.report(|progress| progress.fetch_refusal = None);

@@ -11,7 +11,7 @@
 //!
 //! Invariants: only a few chunks are in memory. The row says "incomplete" from the flush until the last key is stored.
 
-use super::batch::{REMOVE_IT, printable, run_own};
+use super::batch::{printable, run_own};
 use super::connection::Connection;
 use super::has_data;
 use super::link::{PrimaryConnection, Stop};
@@ -178,6 +178,9 @@ fn refused(db: u64, name: &[u8], why: &str) -> Stop {
 fn database(number: u64) -> Option<DbId> {
     u8::try_from(number).ok().filter(|db| usize::from(*db) < DB_COUNT).map(DbId)
 }
+
+/// What to do about data that Larder cannot store.
+const REMOVE_IT: &str = "Remove such keys from the primary, and run REPLICAOF with REPLACE";
 
 /// The database and the value of a key, unless Larder lacks its type or one of its attributes.
 fn supported<'k>(link: &PrimaryConnection<'_>, number: u64, key: &Key<'k>) -> Result<(DbId, Encoded<'k>), Stop> {

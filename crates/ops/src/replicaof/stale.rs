@@ -35,7 +35,7 @@ const SHOWN_COUNT_MAX: usize = 5;
 pub(super) struct Name(Arc<[u8]>);
 
 impl Name {
-    fn new(db: DbId, key: &[u8]) -> Name {
+    pub(super) fn new(db: DbId, key: &[u8]) -> Name {
         Name([&[db.0], key].concat().into())
     }
 
@@ -168,8 +168,8 @@ impl Marks {
     pub(super) fn store(&mut self, link: &PrimaryConnection<'_>, holds_offset: bool) -> Result<(), Stop> {
         if holds_offset && BYTES_MAX < self.bytes {
             return Err(Stop::Failed(format!(
-                "{} keys are stale, and more cannot be marked. Write less to JSON documents and Bloom filters for a \
-                 while, and run REPLICAOF with REPLACE",
+                "{} keys are stale, and more cannot be marked. Send the primary fewer of the commands that Larder cannot \
+                 repeat, and run REPLICAOF with REPLACE",
                 self.count()
             )));
         }

@@ -3,7 +3,7 @@
 //! ```text
 //! read ─► parse, check ─► batch ─► one transaction: its commands and the new offset ─► commit ─► REPLCONF ACK
 //! ```
-//! A command that may have another result here is skipped, and its keys are fetched (`stale.rs`, `repair.rs`).
+//! A command that Larder lacks, or that may have another result here, is skipped, and its keys are fetched (`stale.rs`, `repair.rs`).
 //!
 //! Invariants: a MULTI of the primary is never split between two batches, but see `plan.rs`. The stored offset stays before the
 //! first command that fails, unless its keys are marked as stale.
@@ -18,6 +18,7 @@ use super::report::Phase;
 use super::rewrite::{self, Rewritten};
 use base::number::parse_u64;
 use base::{DB_COUNT, DbId};
+use commands::groups::table;
 use datadir::replicaof::StreamPosition;
 use engine::Group;
 use engine::run::Scratch;
@@ -150,7 +151,7 @@ impl<'a> Applier<'a> {
     /// Takes the next `bytes` of the stream, which are a command or an empty line.
     fn add(&mut self, args: Option<Args<'_>>, bytes: usize) -> Result<(), Stop> {
         if let Some(args) = args {
-            self.add_command(&args).map_err(|why| refused(&args, self.parsed.db, &why))?;
+            self.add_command(&args)?.map_err(|why| refused(&args, self.parsed.db, &why))?;
         }
         self.parsed.offset += bytes as u64;
         if !self.is_in_multi {
@@ -159,12 +160,14 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    fn add_command(&mut self, args: &Args<'_>) -> Result<(), String> {
+    /// The inner error says why the command cannot be applied.
+    fn add_command(&mut self, args: &Args<'_>) -> Result<Result<(), String>, Stop> {
         let is = |name: &str| args.at(0).eq_ignore_ascii_case(name.as_bytes());
         if is("select") {
-            let number = args.nth(1).and_then(parse_u64).filter(|number| *number < DB_COUNT as u64);
-            let beyond = || format!("Larder has databases 0 to {}", DB_COUNT - 1);
-            self.parsed.db = DbId(number.ok_or_else(beyond)? as u8);
+            let Some(number) = args.nth(1).and_then(parse_u64).filter(|number| *number < DB_COUNT as u64) else {
+                return Ok(Err(format!("Larder has databases 0 to {}", DB_COUNT - 1)));
+            };
+            self.parsed.db = DbId(number as u8);
         } else if is("multi") || is("exec") {
             self.is_in_multi = is("multi");
         } else if is("replconf") {
@@ -173,13 +176,18 @@ impl<'a> Applier<'a> {
             self.has_skipped_index = true;
         } else if !is("ping") {
             let resume = (self.complete_count == self.batch.steps.len()).then_some(self.complete);
-            match translated(args) {
-                None => self.batch.push(args, self.parsed, resume)?,
-                Some(commands) if commands.count() == 0 => {}
-                Some(commands) => self.batch.push(&commands.args(0), self.parsed, resume)?,
-            }
+            return Ok(match translated(args) {
+                None if table().find(args.at(0)).is_none() => {
+                    let keys = self.repair.keys_of_unknown(args, self.parsed.db, &self.id)?;
+                    keys.map(|keys| self.batch.push_stale(&keys, self.parsed, resume))
+                        .map_err(|why| format!("Larder does not have this command, and cannot fetch its keys: {why}"))
+                }
+                None => self.batch.push(args, self.parsed, resume),
+                Some(commands) if commands.count() == 0 => Ok(()),
+                Some(commands) => self.batch.push(&commands.args(0), self.parsed, resume),
+            });
         }
-        Ok(())
+        Ok(Ok(()))
     }
 
     /// Applies the complete commands, and stores the offset after them in the same record.
