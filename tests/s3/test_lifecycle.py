@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness import Refused, wait_until
 from tests.harness.buckets import EXPIRE_ALL, configure, notification, policy, statement, summary, take_events
-from tests.harness.s3_requests import error_of
+from tests.harness.s3_requests import error_of, send_signed
 from tests.harness.s3_server import S3Server
 
 DAY = datetime.timedelta(days=1)
@@ -212,3 +212,26 @@ def test_a_pass_with_events_finishes_when_the_names_do_not_fit_in_memory(start_s
     configure(server, "box", "LIFECYCLE", {"Rules": [EXPIRE_ALL]})
     wait_until(lambda: server.call("BLOB", "STAT", "box")[1] == 0, "all objects expire")
     assert server.call("QLEN", "events") == count
+
+
+def test_terraform_finds_the_minimum_size_that_it_has_set(s3):
+    s3.create_bucket(Bucket="terraform")
+    size = {"TransitionDefaultMinimumObjectSize": "all_storage_classes_128K"}
+    rules = {"Rules": [{"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 9999}}]}
+    stored = s3.put_bucket_lifecycle_configuration(Bucket="terraform", LifecycleConfiguration=rules, **size)
+    assert size.items() <= stored.items()
+    assert size.items() <= s3.get_bucket_lifecycle_configuration(Bucket="terraform").items()
+
+
+@pytest.mark.parametrize(
+    ("action", "name"),
+    [
+        ("<DelMarkerExpiration><Days>1</Days></DelMarkerExpiration>", "DelMarkerExpiration"),
+        ("<Expiration><Days>1</Days><ExpiredObjectAllVersions>true</ExpiredObjectAllVersions></Expiration>", "AllVersions"),
+    ],
+)
+def test_the_refusal_of_a_rule_of_minio_names_its_element(server, s3, action, name):
+    s3.create_bucket(Bucket="minio-rules")
+    xml = f"<LifecycleConfiguration><Rule><Status>Enabled</Status>{action}</Rule></LifecycleConfiguration>"
+    reply = send_signed(server, "PUT", "/minio-rules?lifecycle=", xml.encode())
+    assert (reply.status, name.encode() in reply.body) == (400, True), reply.body

@@ -39,9 +39,11 @@ admin policy entities root; admin policy entities root --user app; admin policy 
 admin user list app; admin policy info root absent; admin policy list root
 admin user remove root app; admin user remove root app; ls app/box; admin user add root app app-secret; ls app/box
 admin policy remove root own; admin policy list root
+admin info root; quota set root/other --size 1mi; quota info root/other; quota set root/absent --size 1mi; quota clear root/other
+quota info root/other; cp file root/box/a; cp file root/box/a; rm --force --purge root/box/a; ls --versions root/box
 """
 # What differs from one run to the next, or depends on the server.
-KEPT_MEMBERS = ("status", "accessKey", "policyName", "userStatus", "policy", "key", "userMappings", "policyMappings")
+KEPT_MEMBERS = ["status", "accessKey", "policyName", "userStatus", "policy", "key", "userMappings", "policyMappings", "quota"]
 
 
 def environment(home, port):
@@ -88,6 +90,39 @@ def test_each_step_ends_as_it_does_with_minio(start_server, tmp_path):
     assert {status for _, status, _ in expected} == {0, 1}
     found = transcript(tmp_path / "found", start_server(kind=RootKeyServer).s3_port)
     assert [(one, other) for one, other in zip(found, expected, strict=True) if one != other] == []
+
+
+def test_mc_shows_the_sizes(start_server):
+    server = start_server("--s3-buckets box", kind=RootKeyServer)
+    for name in "abc":
+        server.call("BLOB", "PUT", "box", name, "four")
+    assert "12 B Used, 1 Bucket, 3 Objects" in run(server.home, server.s3_port, "mc admin info root").stdout
+    assert re.search(r"size: 12 B\s+Objects count: 3\n", run(server.home, server.s3_port, "mc stat root/box").stdout)
+
+
+def test_the_migration_of_the_manual_keeps_every_setting_of_a_bucket(start_server, tmp_path):
+    setup = """
+        echo text > file; mc mb root/plain root/versioned root/suspended; mc mb --with-lock root/locked
+        mc version enable root/versioned; mc version suspend root/suspended; mc anonymous set download root/plain
+        mc retention set --default governance 3d root/locked; mc cp file root/locked/a; mc legalhold set root/locked/a
+        mc ilm rule add --expire-days 7 root/versioned; mc quota set root/plain --size 1gi
+        mc tag set root/suspended 'cost center=a%2Bb&url=http://a/b=c'
+    """
+    blocks = re.findall(r"```sh\n\s*((?:mc alias|mc mirror|for bucket).*?)```", (ROOT / "docs/from-minio.md").read_text(), re.DOTALL)
+    server = start_server(kind=RootKeyServer)
+    with minio(tmp_path) as port:
+        guide = "".join(blocks).replace("localhost:9000", f"127.0.0.1:{port}").replace("localhost:9100", f"127.0.0.1:{server.s3_port}")
+        done = run(tmp_path, port, f"{setup}\nunset MC_HOST_larder; MINIO_ROOT_USER={KEY} MINIO_ROOT_PASSWORD={SECRET}\n{guide}")
+        assert done.returncode == 0, done.stderr
+        assert bucket_settings(tmp_path, server.s3_port) == bucket_settings(tmp_path, port)
+
+
+def bucket_settings(home, port):
+    """Returns the output of each command of `mc` that shows a setting, without the server's address."""
+    shows = ("version info", "retention info --default", "ilm rule export", "quota info", "tag list", "anonymous get")
+    commands = [f"{show} root/{bucket}" for bucket in ("plain", "versioned", "suspended", "locked") for show in shows]
+    commands += ["retention info root/locked/a", "legalhold info root/locked/a"]
+    return {command: run(home, port, f"mc {command}").stdout.replace(str(port), "") for command in commands}
 
 
 def test_a_list_of_users_can_have_several_fragments(start_server):

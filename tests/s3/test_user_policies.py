@@ -224,3 +224,43 @@ def test_new_rows_wait_for_the_upgrade_of_a_cluster(start_cluster):
     upgrade(first)
     for command in commands:
         wait_until(lambda command=command: first.try_call(*command) in (b"OK", [b"a.b", SECRET.encode()]))
+
+
+def test_head_bucket_needs_its_own_action_or_the_listing(server):
+    clients = [user_with(server, allow(action, "box"))[1] for action in ("HeadBucket", "ListBucket", "GetBucketAcl")]
+    assert [error_of(s3.head_bucket, Bucket="box") for s3 in clients] == [None, None, "403"]
+    assert (error_of(clients[0].head_bucket, Bucket="other"), abilities(clients[0])) == ("403", "")
+
+
+def test_a_read_shows_a_lock_only_with_the_permission_for_it(server):
+    root, target = server.client(), {"Bucket": "locked", "Key": "a"}
+    root.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
+    lock = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": "2100-01-01", "ObjectLockLegalHoldStatus": "ON"}
+    root.put_object(**target, **lock)
+    assert server.call("ACL", "LOG", "RESET") == b"OK"
+    for s3, shown in (
+        (root, list(lock)),
+        (user_with(server, rules="+@blob ~locked/*")[1], list(lock)),
+        (user_with(server, "readonly")[1], []),
+        (user_with(server, allow("GetObject GetObjectRetention", "locked/*"))[1], list(lock)[:2]),
+        (user_with(server, "readwrite", deny("GetObjectRetention", "locked/*"))[1], list(lock)[2:]),
+    ):
+        for response in (s3.head_object(**target), s3.get_object(**target)):
+            assert [name for name in lock if name in response] == shown
+    assert server.call("ACL", "LOG") == []
+
+
+def test_sizes_and_quotas_need_their_actions(server):
+    reads = ("info", "datausageinfo", "get-bucket-quota?bucket=box")
+    for name, expected in (("readwrite", [False] * 3), ("diagnostics", [True, False, False]), ("consoleAdmin", [True] * 3)):
+        key = user_with(server, name)[0]
+        assert [admin(server, "GET", path, key=key) != DENIED for path in reads] == expected
+        assert (admin(server, "PUT", "set-bucket-quota?bucket=box", b"{}", key=key) != DENIED) == expected[-1]
+    for body in (b"x", b'{"size": -1}', b'{"size": 1, "quotatype": "fifo"}', b'{"rate": 5}'):
+        assert admin(server, "PUT", "set-bucket-quota?bucket=box", body) == "XMinioAdminInvalidArgument"
+    assert admin(server, "PUT", "set-bucket-quota?bucket=absent", b'{"size": 1}') == "NoSuchBucket"
+    assert server.call("QUOTA", "LIST") == []
+
+
+def test_any_client_learns_that_a_part_of_the_admin_api_is_missing(server):
+    assert send_signed(server, "GET", "/minio/admin/v3/top/locks").status == 501

@@ -1,5 +1,6 @@
 """Versioned buckets: what each protocol stores and reads, listings, lifecycle rules, events, quotas and permissions."""
 
+import email.utils
 import itertools
 import json
 import re
@@ -12,7 +13,7 @@ from tests.harness.buckets import EXPIRE_ALL, configure, notification, policy, s
 from tests.harness.features import start_forwarding_cluster, upgrade
 from tests.harness.s3_requests import error_of, send, send_form, send_signed
 from tests.harness.s3_server import S3Server
-from tests.harness.versions import ENABLED, add_user, history, run_lifecycle
+from tests.harness.versions import ENABLED, add_user, each_version, history, run_lifecycle
 
 LARGE = bytes(60_000)
 numbers = itertools.count()
@@ -257,3 +258,34 @@ def test_versioning_waits_for_the_upgrade_of_a_cluster(start_cluster):
     assert all("larder cluster upgrade" in str(node.call(*command)) for command in commands)
     upgrade(node)
     assert [node.call(*command) for command in commands] == [b"OK"] * 3
+
+
+def test_only_one_deletion_with_if_match_claims_an_object(server, s3, box):
+    s3.create_bucket(Bucket=f"{box}-plain")
+    for bucket, refusal in ((box, "PreconditionFailed"), (f"{box}-plain", "NoSuchKey")):
+        s3.put_object(Bucket=bucket, Key="a")
+        assert [error_of(s3.delete_object, Bucket=bucket, Key="a", IfMatch="*") for _ in range(2)] == [None, refusal]
+        [error] = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a", "ETag": "*"}]})["Errors"]
+        assert error["Code"] == refusal
+    assert len(history(server, box)) == 2
+
+
+def test_the_refusal_to_read_a_delete_marker_has_its_time(server, s3, box):
+    put(s3, box, "one")
+    marker = s3.delete_object(Bucket=box, Key="a")["VersionId"]
+    with server.connect() as client:
+        client.pipeline([("BLOB", "PUT", box, "a", "newer")] * 1001)
+    [created] = [entry[3] for entry in each_version(server, box) if entry[4] == marker.encode()]
+    reply = send_signed(server, "GET", f"/{box}/a?versionId={marker}")
+    assert (reply.status, reply.headers["last-modified"]) == (405, email.utils.formatdate(created // 1000, usegmt=True))
+
+
+def test_a_condition_on_the_etag_of_a_source_replaces_the_one_on_its_time(s3, box):
+    etag = s3.put_object(Bucket=box, Key="a")["ETag"]
+    copy = {"Bucket": box, "Key": "copy", "CopySource": f"{box}/a"}
+    for by_time, by_etag in (
+        ({"CopySourceIfUnmodifiedSince": "2000-01-01"}, {"CopySourceIfMatch": etag}),
+        ({"CopySourceIfModifiedSince": "2100-01-01"}, {"CopySourceIfNoneMatch": '"other"'}),
+    ):
+        assert error_of(s3.copy_object, **copy, **by_time) == "PreconditionFailed"
+        assert error_of(s3.copy_object, **copy, **by_time, **by_etag) is None

@@ -128,7 +128,7 @@ impl Api {
         session
     }
 
-    fn may(&self, account: &Arc<Account>, args: &[&[u8]]) -> bool {
+    pub(super) fn may(&self, account: &Arc<Account>, args: &[&[u8]]) -> bool {
         executor::may(&self.session_of(account), args)
     }
 
@@ -174,7 +174,7 @@ impl Api {
     }
 
     /// Whether owning a bucket with these settings lets the requester run a command.
-    async fn owner_may(&self, bucket: &str, settings: &Settings, args: &[&[u8]]) -> S3Result<bool> {
+    pub(super) async fn owner_may(&self, bucket: &str, settings: &Settings, args: &[&[u8]]) -> S3Result<bool> {
         let may = self.requester().account.is_some_and(|account| self.may_as_owner(&account, args));
         Ok(may && self.owns(bucket, settings).await?)
     }

@@ -7,7 +7,7 @@ use crate::listing::owner_named;
 use crate::objects::timestamp;
 use crate::properties::{tagging, tags_text};
 use crate::versions::Target;
-use crate::xml_body;
+use crate::{purge, xml_body};
 use commands::blobs::config::ConfigKind;
 use s3s::dto::{
     AccessControlPolicy, Bucket, BucketCannedACL, CreateBucketInput, CreateBucketOutput, DeleteBucketInput,
@@ -150,7 +150,15 @@ pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Resul
 
 pub async fn delete(api: &Api, request: S3Request<DeleteBucketInput>) -> S3Result<S3Response<DeleteBucketOutput>> {
     let bucket = request.input.bucket;
-    let removed = api.run(RequiredAccess::Owner(&bucket), &[b"BLOB", b"DROP", bucket.as_bytes()]).await?;
+    let (is_forced, args): (_, [&[u8]; 3]) =
+        (purge::is_requested(&request.headers)?, [b"BLOB", b"DROP", bucket.as_bytes()]);
+    let removed = match api.run(RequiredAccess::Owner(&bucket), &args).await {
+        Err(error) if is_forced && *error.code() == S3ErrorCode::BucketNotEmpty => {
+            Box::pin(api.purge_bucket(&bucket)).await?;
+            api.run(RequiredAccess::Owner(&bucket), &args).await?
+        }
+        removed => removed?,
+    };
     if removed.integer() == 0 {
         return Err(s3_error!(NoSuchBucket));
     }

@@ -521,8 +521,9 @@ async fn call(
         *api.claim.lock() = form.claim();
     }
     let location = form.map(|form| api.object_url(&parts.headers, &address.bucket, form.field("key")));
+    let recorded = parts.extensions.get::<xml_body::Recorded>().cloned();
     let mut response = service.call(Request::from_parts(parts, body)).await?;
-    if let Some(refusal) = memory.take_refusal() {
+    if let Some(refusal) = memory.take_refusal().or_else(|| recorded?.explain(&response)) {
         return error_response(api.annotate_error(refusal));
     }
     if let Some(location) = location {

@@ -68,11 +68,14 @@ impl Conditions<'_> {
             wanted.is_any() || wanted.as_etag().is_some_and(|etag| etag.value() == blob.etag.trim_matches('"'))
         };
         let modified = timestamp(blob.modified_ms.div_euclid(1000) * 1000);
+        // A condition on the ETag replaces the one on the time (RFC 9110 §13.2.2).
+        let modified_since = self.modified_since.filter(|_| self.is_not.is_none());
+        let unmodified_since = self.unmodified_since.filter(|_| self.is.is_none());
         let conditions = [
             ("x-amz-copy-source-If-Match", self.is.is_none_or(is)),
             ("x-amz-copy-source-If-None-Match", !self.is_not.is_some_and(is)),
-            ("x-amz-copy-source-If-Modified-Since", self.modified_since.is_none_or(|since| *since < modified)),
-            ("x-amz-copy-source-If-Unmodified-Since", self.unmodified_since.is_none_or(|since| modified <= *since)),
+            ("x-amz-copy-source-If-Modified-Since", modified_since.is_none_or(|since| *since < modified)),
+            ("x-amz-copy-source-If-Unmodified-Since", unmodified_since.is_none_or(|since| modified <= *since)),
         ];
         conditions.iter().find(|(_, holds)| !holds).map_or(Ok(()), |(header, _)| Err(precondition_failed(header)))
     }

@@ -12,7 +12,7 @@
 //! | `unread.rs` | takes a request back from `hyper`, to forward it |
 //! | `interim.rs` | `100 Continue` for an empty body |
 //! | `root_key.rs`, `startup.rs`, `minio_paths.rs` | the root key, buckets created at startup, and MinIO's health checks |
-//! | `admin/` | users and policies in MinIO's admin API |
+//! | `admin/` | users, policies and quotas in MinIO's admin API |
 //! | `test_keys.rs` | the well-known access keys of `larder dev` |
 //! | `address.rs`, `query.rs` | the bucket and the query parameters of a request |
 //! | `signature.rs` | what a signature must cover |
@@ -33,6 +33,7 @@
 //! | `slashes.rs` | keys that begin with a slash |
 //! | `versions.rs`, `locks.rs` | versioning and object lock |
 //! | `objects.rs`, `copy.rs`, `remove.rs` | storing, reading, copying and removing objects |
+//! | `purge.rs` | MinIO's forced deletions |
 //! | `snowball.rs`, `archive.rs` | uploads of tar archives that are unpacked |
 //! | `listen.rs` | MinIO's event stream |
 //! | `forms.rs`, `form_file.rs` | browser-based uploads |
@@ -78,6 +79,7 @@ mod options;
 mod policy;
 mod presence;
 mod properties;
+mod purge;
 mod query;
 mod receive;
 mod remove;

@@ -14,7 +14,7 @@ use s3s::dto::{
     AbortIncompleteMultipartUpload, DeleteBucketLifecycleInput, DeleteBucketLifecycleOutput, ExpirationStatus,
     GetBucketLifecycleConfigurationInput, GetBucketLifecycleConfigurationOutput, LifecycleExpiration, LifecycleRule,
     LifecycleRuleAndOperator, LifecycleRuleFilter, NoncurrentVersionExpiration, PutBucketLifecycleConfigurationInput,
-    PutBucketLifecycleConfigurationOutput, Tag, Timestamp, TimestampFormat,
+    PutBucketLifecycleConfigurationOutput, Tag, Timestamp, TimestampFormat, TransitionDefaultMinimumObjectSize,
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 use serde_json::{Value, json};
@@ -143,6 +143,11 @@ impl Api {
     }
 }
 
+/// Amazon's default. It has no effect without transitions, but Terraform waits until a bucket reports it.
+fn default_minimum_size() -> TransitionDefaultMinimumObjectSize {
+    TransitionDefaultMinimumObjectSize::from_static(TransitionDefaultMinimumObjectSize::ALL_STORAGE_CLASSES_128K)
+}
+
 pub async fn get(
     api: &Api,
     request: S3Request<GetBucketLifecycleConfigurationInput>,
@@ -151,7 +156,10 @@ pub async fn get(
         return Err(s3_error!(NoSuchLifecycleConfiguration, "the bucket has no lifecycle rules"));
     };
     let rules = Some(elements(&document["Rules"]).iter().map(rule_of).collect());
-    Ok(S3Response::new(GetBucketLifecycleConfigurationOutput { rules, transition_default_minimum_object_size: None }))
+    Ok(S3Response::new(GetBucketLifecycleConfigurationOutput {
+        rules,
+        transition_default_minimum_object_size: Some(default_minimum_size()),
+    }))
 }
 
 pub async fn put(
@@ -162,7 +170,8 @@ pub async fn put(
     let rules = input.lifecycle_configuration.ok_or_else(|| s3_error!(MalformedXML, "the request has no rules"))?.rules;
     let rules = rules.into_iter().map(|rule| rule_json(api, rule)).collect::<S3Result<Vec<_>>>()?;
     api.set_document(&input.bucket, ConfigKind::Lifecycle, &compact(json!({"Rules": rules}))).await?;
-    Ok(S3Response::new(PutBucketLifecycleConfigurationOutput::default()))
+    let transition_default_minimum_object_size = Some(default_minimum_size());
+    Ok(S3Response::new(PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size }))
 }
 
 pub async fn delete(

@@ -79,6 +79,17 @@ impl Api {
         }
     }
 
+    /// Removes the parts of an object's lock that the requester could not read with their own operations.
+    pub(super) async fn hide_forbidden_lock(&self, target: Target<'_>, lock: &mut Lock) -> S3Result<()> {
+        if lock.retention.is_some() && !Box::pin(self.may_read_as("GetObjectRetention", target)).await? {
+            lock.retention = None;
+        }
+        if lock.hold.is_some() && !Box::pin(self.may_read_as("GetObjectLegalHold", target)).await? {
+            lock.hold = None;
+        }
+        Ok(())
+    }
+
     async fn lock_of(&self, bucket: &str, key: &str, version: Option<&str>) -> S3Result<Lock> {
         let blob = self.open(self.target(bucket, key, version).await?).await?;
         if !self.known_settings(bucket).await?.contains_key(ConfigKind::ObjectLock.row()) {

@@ -25,7 +25,7 @@ use service::readiness::Health;
 
 const HEALTH: &str = "/minio/health/";
 /// The error in the format of the admin API, which `mc admin` prints.
-const NO_ADMIN_API: &str = r#"{"Code":"NotImplemented","Message":"of MinIO's admin API, Larder has only users and policies; see docs/s3-users.md"}"#;
+const NO_ADMIN_API: &str = r#"{"Code":"NotImplemented","Message":"of MinIO's admin API, Larder has only users, policies, quotas and info; see docs/s3-users.md"}"#;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {
@@ -47,7 +47,7 @@ pub async fn respond(api: &Api, buckets: &StartupBuckets, parts: &Parts) -> Opti
     if !path.starts_with("/minio/") || api.is_virtual_hosted(&parts.headers) {
         return None;
     }
-    if admin::is_unsupported(parts) {
+    if admin::is_unsupported(api, parts).await {
         return Some(response(StatusCode::NOT_IMPLEMENTED, "application/json", NO_ADMIN_API));
     }
     let check = match path.strip_prefix(HEALTH)? {

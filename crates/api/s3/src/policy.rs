@@ -130,6 +130,31 @@ impl Api {
         Ok(())
     }
 
+    /// Whether the requester may use another operation that reads an object, apart from canned ACLs. Logs no refusal.
+    pub(super) async fn may_read_as(&self, operation: &str, target: Target<'_>) -> S3Result<bool> {
+        let (open, settings) = (target.command("OPEN", &[]), self.known_settings(target.bucket).await?);
+        let (open, requester) = (open.slices(), self.requester());
+        let operation = std::mem::replace(&mut self.request_state.lock().operation, operation.to_owned());
+        let (by_user, by_bucket) = (self.decide_for_user(&open), self.decide(target.bucket, &settings, &open).await);
+        self.request_state.lock().operation = operation;
+        Ok(match (by_user, by_bucket?) {
+            (Decision::Deny, _) | (_, Decision::Deny) => false,
+            (Decision::Allow, _) | (_, Decision::Allow) => true,
+            (Decision::Neither, Decision::Neither) => {
+                requester.account().is_some_and(|account| self.may(account, &open))
+                    || self.owner_may(target.bucket, &settings, &open).await?
+            }
+        })
+    }
+
+    /// Refuses a command if the requester's own policies deny it as a part of another operation.
+    pub(super) fn ensure_user_not_denied(&self, operation: &str, bucket: &str, args: &[&[u8]]) -> S3Result<()> {
+        let operation = std::mem::replace(&mut self.request_state.lock().operation, operation.to_owned());
+        let granted = self.is_granted_to_user(bucket, args);
+        self.request_state.lock().operation = operation;
+        granted.map(drop)
+    }
+
     /// Refuses to copy the tags of an object if a policy denies reading them.
     pub(super) async fn ensure_tags_not_denied(&self, target: Target<'_>) -> S3Result<()> {
         let operation = std::mem::replace(&mut self.request_state.lock().operation, "GetObjectTagging".to_owned());

@@ -5,6 +5,7 @@ use crate::api::{Api, ArgsBuilder};
 use crate::listing::text;
 use crate::objects::{etag_matches, put_conditions, timestamp};
 use crate::properties::http_date;
+use crate::purge::{self, CONCURRENT_MAX};
 use crate::versions::{Target, is_absence};
 use crate::workarounds::echoed;
 use engine::blob_version::VersionId;
@@ -17,8 +18,6 @@ use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
 /// Maximum objects that one request deletes, as in S3.
 const REMOVED_MAX: usize = 1000;
-/// The deletions that share a commit in a cluster.
-const CONCURRENT_MAX: usize = 250;
 
 /// The conditions under which an object is deleted.
 struct DeleteConditions {
@@ -37,11 +36,16 @@ impl DeleteConditions {
     }
 }
 
-/// Deletes an object or a version. A missing one is not an error, whatever the conditions. Returns the ID of the delete marker
-/// that was added or destroyed.
+/// Deletes an object or a version. A missing one is an error only with `If-Match: *`, which asks whether it exists. Returns the ID
+/// of the delete marker that was added or destroyed.
 async fn remove(api: &Api, bucket: &str, key: &str, conditions: &DeleteConditions) -> S3Result<Option<String>> {
     let target = api.target(bucket, key, conditions.version.as_deref()).await?;
+    let must_exist = target.version.is_none() && conditions.etag.as_ref().is_some_and(ETagCondition::is_any);
     let error = match try_remove(api, target, conditions).await {
+        // A client that may only delete gets this answer, too.
+        Err(error) if *error.code() == S3ErrorCode::PreconditionFailed && must_exist && !conditions.are_specific() => {
+            return Err(if api.latest_marker(bucket, key).await.is_some() { error } else { s3_error!(NoSuchKey) });
+        }
         Err(error) if *error.code() == S3ErrorCode::PreconditionFailed => api.open(target).await.err().unwrap_or(error),
         Err(error) if conditions.are_specific() && is_absence(&error) => error,
         done => return done,
@@ -52,7 +56,11 @@ async fn remove(api: &Api, bucket: &str, key: &str, conditions: &DeleteCondition
         S3ErrorCode::MethodNotAllowed => return Err(s3_error!(PreconditionFailed)),
         _ => return Err(error),
     };
-    if is_marker && conditions.are_specific() { Err(s3_error!(PreconditionFailed)) } else { Ok(None) }
+    match (is_marker && conditions.are_specific(), must_exist) {
+        (true, _) => Err(s3_error!(PreconditionFailed)),
+        (false, true) => Err(error),
+        (false, false) => Ok(None),
+    }
 }
 
 async fn try_remove(api: &Api, target: Target<'_>, conditions: &DeleteConditions) -> S3Result<Option<String>> {
@@ -99,7 +107,13 @@ pub async fn delete_object(
         modified: input.if_match_last_modified_time,
         bypasses: input.bypass_governance_retention == Some(true),
     };
-    let marker = remove(api, &input.bucket, &input.key, &conditions).await?;
+    // With a version or a condition, the request is about one object.
+    let is_general = conditions.version.is_none() && conditions.etag.is_none() && !conditions.are_specific();
+    let marker = if purge::is_requested(&request.headers)? && is_general {
+        Box::pin(api.purge_name(&input.bucket, &input.key)).await.map(|()| None)?
+    } else {
+        remove(api, &input.bucket, &input.key, &conditions).await?
+    };
     let delete_marker = marker.is_some().then_some(true);
     let version_id = marker.or(conditions.version).filter(|id| VersionId::parse(id.as_bytes()).is_some());
     let output = DeleteObjectOutput { delete_marker, version_id, request_charged: None };

@@ -6,11 +6,12 @@
 use crate::api::{Api, ArgsBuilder};
 use crate::listing::{Encoding, count_of, delimiter, text};
 use crate::objects::{strong_etag, timestamp};
+use crate::properties::http_date;
 use crate::workarounds::{LastElements, echoed};
 use commands::blobs::config::ConfigKind;
 use commands::blobs::versioning::Versioning;
 use hyper::HeaderMap;
-use hyper::header::{ALLOW, HeaderName, HeaderValue};
+use hyper::header::{ALLOW, HeaderName, HeaderValue, LAST_MODIFIED};
 use s3s::dto::{
     BucketVersioningStatus, DeleteMarkerEntry, GetBucketVersioningInput, GetBucketVersioningOutput,
     ListObjectVersionsInput, ListObjectVersionsOutput, MFADelete, ObjectVersion, ObjectVersionStorageClass, Owner,
@@ -25,6 +26,15 @@ use wire::value::Value;
 /// The header with the ID of a version.
 pub const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 const DELETE_MARKER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
+
+/// The entries that the server reads at a time for itself.
+const PAGE_COUNT: &str = "1000";
+
+/// The name and the version with which a page ends.
+pub struct Place {
+    name: Vec<u8>,
+    id: Option<String>,
+}
 
 /// An object, or one of its versions.
 #[derive(Clone, Copy)]
@@ -133,17 +143,59 @@ impl Api {
         (name.as_bytes() == Some(key.as_bytes()) && is_marker.integer() == 1).then(|| text(id))
     }
 
-    /// As [`Api::open`]. An error has the headers that tell a delete marker from a missing object.
+    /// One page of the entries of BLOB VERSIONS, or of BLOB LIST in a bucket without versions, and where the next one begins.
+    /// Checks no permission.
+    pub(super) async fn unchecked_versions(
+        &self,
+        bucket: &str,
+        prefix: &str,
+        after: Option<Place>,
+    ) -> S3Result<(Vec<Vec<Value>>, Option<Place>)> {
+        let mut args =
+            ArgsBuilder::blob(if self.is_versioned(bucket).await? { "VERSIONS" } else { "LIST" }, bucket, prefix);
+        if let Some(Place { name, id }) = after {
+            args.add("AFTER").add(name).option("VERSION", id.as_deref());
+        }
+        let reply = self.call_as(root(), &args.add("COUNT").add(PAGE_COUNT).slices()).await?;
+        let [entries, _, next, id @ ..] = reply.elements() else { return Err(s3_error!(InternalError)) };
+        let id = id.first().filter(|id| id.as_bytes().is_some()).map(text);
+        let entries = entries.elements().iter().map(|entry| entry.elements().to_vec()).collect();
+        Ok((entries, next.as_bytes().map(|name| Place { name: name.to_vec(), id })))
+    }
+
+    /// When a version or a delete marker was created. Checks no permission.
+    async fn creation_time(&self, Target { bucket, key, version }: Target<'_>) -> Option<i64> {
+        let mut after = None;
+        loop {
+            let (entries, next) = self.unchecked_versions(bucket, key, after).await.ok()?;
+            let mut own = entries.iter().take_while(|entry| entry[0].as_bytes() == Some(key.as_bytes()));
+            if let Some(entry) = own.find(|entry| entry.get(4).map(text).as_deref() == version) {
+                return Some(entry[3].integer());
+            }
+            after = Some(next.filter(|next| next.name == key.as_bytes())?);
+        }
+    }
+
+    /// As [`Api::open`], with only as much of the lock as the requester may see. An error has the headers that tell a delete marker
+    /// from a missing object.
     pub(super) async fn open_for_read(&self, target: Target<'_>) -> S3Result<BlobInfo> {
         let mut error = match self.open(target).await {
             Err(error) if is_absence(&error) => error,
-            opened => return opened,
+            Ok(mut blob) => {
+                self.hide_forbidden_lock(target, &mut blob.version.lock).await?;
+                return Ok(blob);
+            }
+            failed => return failed,
         };
         let mut headers = HeaderMap::new();
         let marker = match error.code() {
             S3ErrorCode::NoSuchKey => self.latest_marker(target.bucket, target.key).await,
             S3ErrorCode::MethodNotAllowed => {
                 headers.insert(ALLOW, HeaderValue::from_static("DELETE"));
+                let created = Box::pin(self.creation_time(target)).await.map(|ms| http_date(&timestamp(ms)));
+                headers.extend(
+                    created.and_then(|date| HeaderValue::try_from(date).ok()).map(|date| (LAST_MODIFIED, date)),
+                );
                 target.version.map(str::to_owned)
             }
             _ => None,

@@ -9,18 +9,28 @@ use crate::query::Query;
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use hyper::http::request::Parts;
-use hyper::{HeaderMap, Method};
+use hyper::{HeaderMap, Method, Response, StatusCode};
 use parking_lot::Mutex;
 use quick_xml::events::Event;
 use s3s::dto::Tag;
 use s3s::xml::Deserializer;
-use s3s::{Body, S3Request, S3Result, s3_error};
+use s3s::{Body, S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 use service::blob_io::upload::Checksummer;
 use std::sync::Arc;
 
 /// The bytes that `s3s` has read.
 #[derive(Clone, Default)]
-struct Recorded(Arc<Mutex<Vec<u8>>>);
+pub struct Recorded(Arc<Mutex<Vec<u8>>>);
+
+impl Recorded {
+    /// Explains a response with which `s3s` has refused the body, if an element is the reason. `s3s` does not name it.
+    pub fn explain(&self, response: &Response<Body>) -> Option<S3Error> {
+        let body = response.body().bytes().filter(|_| response.status() == StatusCode::BAD_REQUEST)?;
+        String::from_utf8_lossy(&body).contains("<Code>MalformedXML</Code>").then_some(())?;
+        let message = check_elements(&self.0.lock()).err()?.message()?.to_owned();
+        Some(S3Error::with_message(S3ErrorCode::MalformedXML, message))
+    }
+}
 
 /// Returns the body for `s3s`, and records it if it is XML. It then passes through `count`.
 pub fn record(

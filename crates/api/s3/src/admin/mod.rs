@@ -1,13 +1,14 @@
-//! The users and policies of MinIO's admin API, under `/minio/admin/v3/` and `/minio/admin/v4/` (ADR 0084).
+//! The users, policies and quotas of MinIO's admin API, under `/minio/admin/v3/` and `/minio/admin/v4/` (ADR 0084).
 //!
 //! | file | contents |
 //! |---|---|
 //! | `users.rs` | `mc admin user` |
 //! | `policies.rs` | `mc admin policy` |
+//! | `usage.rs` | `mc admin info`, `mc quota` |
 //! | `request.rs` | what these handlers read from a request, and their errors |
 //! | `cipher.rs` | the encryption of bodies |
 //!
-//! Deliberately not here: groups, service accounts, and everything about servers and disks.
+//! Deliberately not here: groups, service accounts, and the management of servers and disks.
 //!
 //! Invariants:
 //! - A request needs the root key, a user with all permissions, or a policy with its action.
@@ -16,19 +17,20 @@
 mod cipher;
 mod policies;
 mod request;
+mod usage;
 mod users;
 
 use crate::api::Api;
 use crate::query::Query;
 use crate::signature::Signing;
 use commands::blobs::policy::Decision;
-use hyper::header::{CONTENT_TYPE, HeaderValue, USER_AGENT};
+use hyper::header::{CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Uri};
 use request::AdminRequest;
 use s3s::route::S3Route;
-use s3s::{Body, S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use s3s::{Body, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -50,6 +52,10 @@ enum Operation {
     Attach,
     Detach,
     SetPolicies,
+    Info,
+    DataUsage,
+    GetQuota,
+    SetQuota,
 }
 
 /// The rest of a path after the version of the API.
@@ -61,9 +67,14 @@ fn is_from_madmin(parts: &Parts) -> bool {
     parts.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).is_some_and(|agent| agent.contains("madmin-go"))
 }
 
-/// Whether MinIO's own client asks for a part of the API that is not here.
-pub fn is_unsupported(parts: &Parts) -> bool {
-    endpoint(parts).is_some() && is_from_madmin(parts) && Operation::of(parts).is_none()
+async fn lacks_minio_bucket(api: &Api) -> bool {
+    api.settings("minio").await.is_err_and(|error| *error.code() == S3ErrorCode::NoSuchBucket)
+}
+
+/// Whether a request is for a part of the API that is not here.
+pub async fn is_unsupported(api: &Api, parts: &Parts) -> bool {
+    let is_unknown = endpoint(parts).is_some() && Operation::of(parts).is_none();
+    is_unknown && (is_from_madmin(parts) || lacks_minio_bucket(api).await)
 }
 
 impl Operation {
@@ -82,6 +93,10 @@ impl Operation {
             ("idp/builtin/policy/attach", "POST") => Operation::Attach,
             ("idp/builtin/policy/detach", "POST") => Operation::Detach,
             ("set-user-or-group-policy", "PUT") => Operation::SetPolicies,
+            ("info", "GET") => Operation::Info,
+            ("datausageinfo", "GET") => Operation::DataUsage,
+            ("get-bucket-quota", "GET") => Operation::GetQuota,
+            ("set-bucket-quota", "PUT") => Operation::SetQuota,
             _ => return None,
         })
     }
@@ -99,6 +114,10 @@ impl Operation {
             Operation::RemovePolicy => &["DeletePolicy"],
             Operation::GetPolicy => &["GetPolicy"],
             Operation::ListPolicies => &["ListUserPolicies"],
+            Operation::Info => &["ServerInfo"],
+            Operation::DataUsage => &["DataUsageInfo"],
+            Operation::GetQuota => &["GetBucketQuota"],
+            Operation::SetQuota => &["SetBucketQuota"],
             Operation::Attach | Operation::Detach | Operation::SetPolicies => {
                 &["AttachUserOrGroupPolicy", "UpdatePolicyAssociation"]
             }
@@ -121,6 +140,10 @@ impl Operation {
             Operation::Attach => policies::change(request, true).await,
             Operation::Detach => policies::change(request, false).await,
             Operation::SetPolicies => policies::replace(request).await,
+            Operation::Info => usage::info(request).await,
+            Operation::DataUsage => usage::data_usage(request).await,
+            Operation::GetQuota => usage::quota(request).await,
+            Operation::SetQuota => usage::set_quota(request).await,
         }
     }
 }
@@ -135,10 +158,9 @@ impl AdminRoute {
     /// The route of a request to this API. If the bucket `minio` exists, other clients than MinIO's own address its objects.
     pub async fn of(api: &Arc<Api>, parts: &Parts) -> Option<AdminRoute> {
         let operation = Operation::of(parts).filter(|_| !api.is_virtual_hosted(&parts.headers))?;
-        let is_absent = |error: S3Error| *error.code() == S3ErrorCode::NoSuchBucket;
         // The holder of a presigned URL for an object chooses the user agent.
         let is_presigned = Signing::noted_in(&parts.extensions).is_presigned();
-        let is_admin = (is_from_madmin(parts) && !is_presigned) || api.settings("minio").await.is_err_and(is_absent);
+        let is_admin = (is_from_madmin(parts) && !is_presigned) || lacks_minio_bucket(api).await;
         is_admin.then(|| AdminRoute { api: Arc::clone(api), operation })
     }
 
@@ -177,7 +199,8 @@ impl AdminRoute {
         self.authorize(&request, &query).await?;
         let body = request.input.store_all_limited(BODY_BYTES_MAX).await;
         let body = body.map_err(|error| s3_error!(InvalidRequest, "the body cannot be read: {error}"))?;
-        self.operation.run(&AdminRequest { api: &self.api, query, body, secret: credentials.secret_key }).await
+        let host = request.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+        self.operation.run(&AdminRequest { api: &self.api, host, query, body, secret: credentials.secret_key }).await
     }
 }
 

@@ -1,6 +1,6 @@
 //! `mc admin policy`: the documents of USERPOLICY, and the rules that attach them to users.
 
-use super::request::{AdminRequest, INVALID, not_found};
+use super::request::{AdminRequest, INVALID, not_found, now};
 use crate::api::bad_request;
 use crate::documents::elements;
 use commands::blobs::config::ConfigKind;
@@ -13,10 +13,6 @@ fn document(request: &AdminRequest<'_>, name: &str) -> S3Result<Value> {
     let text = find_document(request.users(), name.as_bytes());
     let document = text.and_then(|text| serde_json::from_slice(&text).ok());
     document.ok_or_else(|| not_found("XMinioAdminNoSuchPolicy", format!("there is no policy {name:?}")))
-}
-
-fn now() -> String {
-    jiff::Timestamp::from_microsecond(clients::wall_us()).unwrap_or_default().to_string()
 }
 
 fn no_groups() -> S3Error {

@@ -17,6 +17,8 @@ pub(super) const INVALID: &str = "XMinioAdminInvalidArgument";
 
 pub(super) struct AdminRequest<'r> {
     pub(super) api: &'r Api,
+    /// The address that the client has used.
+    pub(super) host: &'r str,
     pub(super) query: Query,
     pub(super) body: Bytes,
     /// The secret that has signed it. It also encrypts bodies.
@@ -28,6 +30,11 @@ pub(super) fn not_found(code: &'static str, message: String) -> S3Error {
     let mut error = bad_request(code, message);
     error.set_status_code(StatusCode::NOT_FOUND);
     error
+}
+
+/// The present time, as responses have it.
+pub(super) fn now() -> String {
+    jiff::Timestamp::from_microsecond(clients::wall_us()).unwrap_or_default().to_string()
 }
 
 impl AdminRequest<'_> {

@@ -72,31 +72,35 @@ const ACTIONS: &[(&str, Class, &str)] = &[
     ("PutBucketVersioning", Administration, ""),
     ("PutLifecycleConfiguration", Administration, ""),
     ("CreateBucket", Account, ""),
+    ("ForceDeleteBucket", Account, ""),
+    ("HeadBucket", Account, ""),
     ("ListAllMyBuckets", Account, ""),
     ("ListenBucketNotification", Account, ""),
     ("ListenNotification", Account, ""),
     ("AttachUserOrGroupPolicy", AdminApi, ""),
     ("CreatePolicy", AdminApi, ""),
     ("CreateUser", AdminApi, ""),
+    ("DataUsageInfo", AdminApi, ""),
     ("DeletePolicy", AdminApi, ""),
     ("DeleteUser", AdminApi, ""),
     ("DisableUser", AdminApi, ""),
     ("EnableUser", AdminApi, ""),
+    ("GetBucketQuota", AdminApi, ""),
     ("GetPolicy", AdminApi, ""),
     ("GetUser", AdminApi, ""),
     ("ListUserPolicies", AdminApi, ""),
     ("ListUsers", AdminApi, ""),
+    ("ServerInfo", AdminApi, ""),
+    ("SetBucketQuota", AdminApi, ""),
     ("UpdatePolicyAssociation", AdminApi, ""),
 ];
 
 /// The actions of MinIO for operations that Larder lacks, or that another action covers. They have no effect.
 const IGNORED_ACTIONS: &[&str] = &[
     "DeleteBucketCors",
-    "ForceDeleteBucket",
     "GetEncryptionConfiguration",
     "GetObjectVersionForReplication",
     "GetReplicationConfiguration",
-    "HeadBucket",
     "PutEncryptionConfiguration",
     "PutObjectFanOut",
     "PutReplicationConfiguration",
@@ -345,6 +349,9 @@ impl<'a> Access<'a> {
         }
         let own = match operation {
             "ListenBucketNotification" => actions!("ListenBucketNotification", "ListenNotification"),
+            "ForceDeleteBucket" => actions!("ForceDeleteBucket"),
+            // As in MinIO, denying `HeadBucket` has no effect.
+            "HeadBucket" => return Access { required: vec![actions!("HeadBucket", "ListBucket")], ..access },
             _ if is("create") => actions!("CreateBucket"),
             _ if is("buckets") => actions!("ListAllMyBuckets"),
             "ListBuckets" => actions!("GetBucketLocation", "ListBucket"),

@@ -87,7 +87,8 @@ impl PolicyUser<'_> {
             let Some(Ok(policy)) = text.map(|text| parse_cached(&CACHE, &text, Policy::parse_for_users)) else {
                 return Decision::Deny;
             };
-            for statement in policy.statements.iter().filter(|one| one.actions.overlaps(access.performed)) {
+            for statement in policy.statements.iter().filter(|one| one.allows || one.actions.overlaps(access.performed))
+            {
                 match (statement.covers(&access, Some(self.account.name()), self.peer), statement.allows) {
                     (false, _) => {}
                     (true, false) => return Decision::Deny,
