@@ -185,7 +185,9 @@ def test_a_node_that_stops_during_its_pause_refuses_the_canceled_write(layout):
         begin(client, [("RPOP", layout.keys[0])], 6)
         assert layout.own.call(*PAUSE) == layout.leaders[0].call("CLIENT", "UNPAUSE") == b"OK"
         stopped = Background(layout.own.stop)
-        assert str(client.read()).startswith("TRYAGAIN")
+        # Nothing of its pipeline has run, so its library may send it to another node.
+        with pytest.raises(Closed):
+            client.read()
     assert stopped.result() == 0
     layout.own.start()
     assert lengths(layout) == [100, 100]
