@@ -179,8 +179,8 @@ def test_health_checks(shared):
             assert (reply.status, reply.body) == (200, b"")
     assert send(shared, "PUT", "/minio/health/live").status == 405
     assert send(shared, "GET", "/minio/health/cluster?maintenance=true").status == 501
-    admin = send_signed(shared, "GET", "/minio/admin/v3/info", headers={"User-Agent": "MinIO (linux) madmin-go/3"})
-    assert (admin.status, "only users and policies" in admin.json()["Message"]) == (501, True)
+    admin = send_signed(shared, "GET", "/minio/admin/v3/top/locks", headers={"User-Agent": "MinIO (linux) madmin-go/3"})
+    assert (admin.status, "has only users" in admin.json()["Message"]) == (501, True)
 
 
 def test_the_check_of_writes_fails_while_they_are_refused(start_server):
