@@ -134,21 +134,25 @@ impl<'f> Fetcher<'f> {
     pub(super) fn keys_of(&mut self, args: &Args<'_>) -> Result<Vec<Vec<u8>>, FetchError> {
         let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(args.iter()).collect();
         self.reader.get_mut().send_all(&[command(&words)])?;
-        let count = match self.line() {
-            Err(FetchError::Transient(error)) if error.starts_with("ERR") => return Err(FetchError::Forbidden(error)),
-            line => parse_i64(&line?).filter(|count| (1..args.count() as i64).contains(count)),
-        };
+        // The primary would give the same `ERR` for these arguments again, unlike `LOADING` or `BUSY`.
+        let line = self.line_unless(&[b"NOPERM ", b"ERR "])?;
+        let count = parse_i64(&line).filter(|count| (1..args.count() as i64).contains(count));
         let count = count.ok_or_else(|| FetchError::Forbidden("the primary names none".to_owned()))?;
         (0..count).map(|_| self.bulk(|_| true)?.ok_or_else(malformed)).collect()
     }
 
     /// The next line without its first byte, unless it is an error.
     fn line(&mut self) -> Result<Vec<u8>, FetchError> {
+        self.line_unless(&[b"NOPERM ", b"ERR unknown command"])
+    }
+
+    /// As [`Fetcher::line`]. An error reply of the primary is final if it begins with one of `final_errors`.
+    fn line_unless(&mut self, final_errors: &[&[u8]]) -> Result<Vec<u8>, FetchError> {
         let mut line = Vec::new();
         self.reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
         match line.strip_suffix(b"\r\n").ok_or_else(malformed)? {
             [b'-', error @ ..] => {
-                let is_forbidden = error.starts_with(b"NOPERM") || error.starts_with(b"ERR unknown command");
+                let is_forbidden = final_errors.iter().any(|start| error.starts_with(start));
                 let error = without_arguments(&String::from_utf8_lossy(error)).to_string();
                 Err(if is_forbidden { FetchError::Forbidden(error) } else { FetchError::Transient(error) })
             }
