@@ -75,3 +75,27 @@ def test_leases_are_refused_before_they_exhaust_the_process(start_server, take):
         assert len(client.call("GETJOB", "FROM", "other")) == 1, "a queue without leases can be drained"
         assert len(client.call("GETJOB", "NOACK", "COUNT", 10, "FROM", "k")) == 10
         assert client.call("QLEN", "k") == waiting_count - 10
+
+
+@pytest.mark.parametrize("limit", [(), (0,)], ids=["all", "over a delivery limit"])
+def test_leases_that_fill_the_process_can_be_requeued(start_server, limit):
+    server, count = start_server(kind=Mapped, sync="os"), 1_600_000
+    add = "for i = 1, 5000 do redis.call('ADDJOB', KEYS[1], 'body', 0) end"
+    with server.connect() as client:
+        assert {client.call("EVAL", add, 1, "k") for _ in range(count // 5000)} == {None}
+        while isinstance(reply := client.call("AMQP", "TAKE", "w", 0, 1 << 20, "k", 1000), list):
+            pass
+        assert is_out_of_memory(reply)
+        leased_count = count - client.call("QLEN", "k")
+        if limit:
+            assert is_out_of_memory(client.call("AMQP", "RECOVER", "k", *limit))
+        assert client.call("AMQP", "RECOVER", "k") == leased_count
+        assert client.call("QLEN", "k") == count
+
+
+def test_a_checkpoint_has_memory_for_the_largest_field_that_was_accepted(start_server):
+    server = start_server("--compression none --maxmemory 500mb", kind=Mapped, limit_bytes=512 << 20, sync="os")
+    assert server.call("HSET", "k", "field", b"x" * 90_000_000) == 1
+    assert server.call("SAVE") == b"OK"
+    server.restart(kill=True)
+    assert server.call("HSTRLEN", "k", "field") == 90_000_000

@@ -290,12 +290,23 @@ impl BlockWriter {
 
     /// Appends the pending entries to `out` as one block, unless there are none.
     pub fn seal(&mut self, out: &mut Vec<u8>) {
-        if self.body.is_empty() {
-            return;
+        if !self.body.is_empty() {
+            self.put_block_head(out);
+            out.append(&mut self.body);
         }
+    }
+
+    /// As [`BlockWriter::seal`], without a copy of the entries: the returned bytes must follow `out`. There must be pending entries.
+    pub fn seal_apart(&mut self, out: &mut Vec<u8>) -> Vec<u8> {
+        assert!(!self.body.is_empty(), "an empty block would end the file");
+        self.put_block_head(out);
+        self.piece = Vec::new();
+        std::mem::take(&mut self.body)
+    }
+
+    fn put_block_head(&mut self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.body.len() as u32).to_le_bytes());
         out.extend_from_slice(&block_crc(self.block_count, &self.body).to_le_bytes());
-        out.append(&mut self.body);
         self.block_count += 1;
     }
 

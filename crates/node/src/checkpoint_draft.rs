@@ -244,7 +244,13 @@ struct Sink {
 impl Sink {
     /// Writes the finished part of `blocks` once it fills a block.
     fn take(&mut self, blocks: &mut BlockWriter) -> std::io::Result<()> {
-        if BLOCK_BYTES <= blocks.pending_bytes() {
+        if budget::UNMEASURED_BYTES_MAX < blocks.pending_bytes() {
+            // It has one large element, for which the process may not have room a third time.
+            let entries = blocks.seal_apart(&mut self.buffer);
+            self.flush()?;
+            self.file.write_at(self.offset, &entries)?;
+            self.offset += entries.len() as u64;
+        } else if BLOCK_BYTES <= blocks.pending_bytes() {
             blocks.seal(&mut self.buffer);
         }
         if WRITE_BYTES <= self.buffer.len() { self.flush() } else { Ok(()) }

@@ -629,6 +629,10 @@ impl Page {
                     last_score = score;
                 }
                 let has_values = self.has_values;
+                let value_bytes = if let (true, Worth::Bytes(bytes)) = (has_values, &value) { bytes.len() } else { 0 };
+                if self.skip == 0 && !self.has_room(name.len() + value_bytes) {
+                    return true;
+                }
                 let value = || match value {
                     Worth::Score(score) => Some(score_text(score)),
                     Worth::Bytes(bytes) => has_values.then(|| bytes.to_vec()),

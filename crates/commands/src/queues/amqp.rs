@@ -37,6 +37,10 @@ use values::queue::{
 
 /// Jobs that one TAKE gives out at most.
 const TAKEN_MAX: usize = 1000;
+/// Jobs that RECOVER requeues with one effect.
+const RECOVERED_BATCH_MAX: usize = 10_000;
+/// About the memory for an ID in a reply, and for the broker's copies of it.
+const LISTED_ID_BYTES: usize = 256;
 /// Once the messages of a reply to CUT or READ have this many bytes, the others are left for the next call.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// Messages behind the first one at which CUT looks for one that expires earlier.
@@ -821,6 +825,19 @@ fn recover_unsent(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
+/// The jobs that AMQP consumers have, in the order of [`Queue::jobs`]. A key of another type has none.
+fn consumer_leases<'c>(
+    call: &'c mut Call<'_>,
+    key: &[u8],
+    after: Option<(u8, JobNumber)>,
+) -> Result<impl Iterator<Item = Job<'c>>, Error> {
+    let queue = match call.tx.queue(key) {
+        Err(Stop::WrongType) => None,
+        queue => queue?,
+    };
+    Ok(queue.into_iter().flat_map(move |queue| queue.jobs(after)).filter(|job| job.state == JobState::Leased(None)))
+}
+
 fn recover(call: &mut Call<'_>) -> Result<Flow, Error> {
     let key = call.arg(2);
     let delivery_limit = match call.arg_count() {
@@ -829,24 +846,27 @@ fn recover(call: &mut Call<'_>) -> Result<Flow, Error> {
         _ if call.is_word(3, "UNSENT") => return recover_unsent(call),
         _ => return Err(Error::Syntax),
     };
-    let (mut moved, mut over_limit): (Vec<Moved<'_>>, Vec<JobNumber>) = Default::default();
-    let queue = match call.tx.queue(key) {
-        Err(Stop::WrongType) => None,
-        queue => queue?,
-    };
-    for job in queue.into_iter().flat_map(|queue| queue.jobs(None)) {
-        if job.state != JobState::Leased(None) {
-            continue;
-        }
-        if delivery_limit.is_some_and(|limit| limit < job.attempts()) {
-            over_limit.push(job.number);
-        } else {
+    let is_over_limit = |job: &Job<'_>| delivery_limit.is_some_and(|limit| limit < job.attempts());
+    let mut over_limit = Vec::new();
+    if delivery_limit.is_some() {
+        over_limit.extend(consumer_leases(call, key, None)?.filter(is_over_limit).map(|job| job.number));
+        call.ensure_memory(over_limit.len() * LISTED_ID_BYTES)?;
+    }
+    // In batches, because the leases may have most of the memory, and every start of the server runs this.
+    let mut after = None;
+    let mut moved_count = 0;
+    loop {
+        let mut moved: Vec<Moved<'_>> = Vec::new();
+        for job in consumer_leases(call, key, after)?.filter(|job| !is_over_limit(job)).take(RECOVERED_BATCH_MAX) {
             let failure = Failure { attempts: job.attempts(), nacks: job.nacks(), error: b"" };
             moved.push((job.number, JobState::Waiting, failure));
+            after = Some((job.priority, job.number));
         }
-    }
-    if !moved.is_empty() {
+        if moved.is_empty() {
+            break;
+        }
         call.tx.queue_move(key, &moved);
+        moved_count += moved.len();
     }
     if delivery_limit.is_some() {
         call.reply.array(over_limit.len());
@@ -854,7 +874,7 @@ fn recover(call: &mut Call<'_>) -> Result<Flow, Error> {
             call.reply.bulk(&number.id(key));
         }
     } else {
-        call.reply.count(moved.len());
+        call.reply.count(moved_count);
     }
     Ok(Flow::Done)
 }

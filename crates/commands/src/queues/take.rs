@@ -26,6 +26,9 @@ const OPTIONS: &[(&str, u8)] = &[("TIMEOUT", 1), ("COUNT", 1), ("WORKER", 1), ("
 /// About the memory for giving out one job, apart from its body and the names: its lease, the effect, and the lists of this file.
 const JOB_BYTES: usize = 256;
 
+/// About the memory for returning a lease: its place among the waiting jobs, and its effect. All may return at once, after a restart.
+const RETURNED_LEASE_BYTES: usize = 64;
+
 /// A queue may have this many leases however full the process is. Otherwise its workers could not drain it.
 const LEASES_MIN: usize = 256;
 
@@ -163,7 +166,8 @@ pub(super) fn leasable_count(call: &mut Call<'_>, key: &[u8], count: usize) -> R
         return Ok(count);
     };
     let free_count = LEASES_MIN.saturating_sub(queue.leased_count());
-    if count.min(queue.len()) <= free_count || budget::has_room_to_grow(budget::UNMEASURED_BYTES_MAX, 0) {
+    let bytes = budget::UNMEASURED_BYTES_MAX + queue.leased_count() * RETURNED_LEASE_BYTES;
+    if count.min(queue.len()) <= free_count || budget::has_room_to_grow(bytes, 0) {
         Ok(count)
     } else if 0 < free_count && call.may_do_less() {
         Ok(free_count)
