@@ -8,7 +8,6 @@ import pytest
 from tests.harness import Refused
 from tests.harness.cluster import Cluster
 from tests.harness.confined import HAS_NAMESPACES, confined_program, enforced
-from tests.harness.resp import encode
 from tests.harness.shards import key_in, shards_of, spread, stabilize
 from tests.harness.threads import run_threads
 
@@ -88,7 +87,7 @@ def test_a_transaction_across_shards_aborts_if_its_replies_do_not_fit_together(c
     assert popped == [[ELEMENT] * 150 if count else None for count in counts]
 
 
-def test_replies_that_arrive_at_once_do_not_exhaust_the_clients_node(nodes, clients, keys):
+def test_no_reply_is_dropped_when_several_arrive_at_once(nodes, clients, keys):
     (near, far), lists = clients, [f"{{{keys[0]}}}{number}" for number in range(6)]
     for key in lists:
         fill(near, key, 500)
@@ -96,12 +95,19 @@ def test_replies_that_arrive_at_once_do_not_exhaust_the_clients_node(nodes, clie
     def pop(key):
         with nodes[1].connect() as client:
             assert client.call("SELECT", DB) == b"OK"
-            # The client does not read the whole reply. If the node has dropped it, the connection is closed.
-            client.send(encode("LPOP", key, 500))
-            return client.socket.recv(4)
+            return client.call("LPOP", key, 500)
 
-    starts = run_threads(*(functools.partial(pop, key) for key in lists))
-    assert b"*500" in starts
-    for key, start in zip(lists, starts, strict=True):
-        assert near.call("LLEN", key) == {b"*500": 0, b"": 0, b"-OOM": 500}[start]
+    replies = run_threads(*(functools.partial(pop, key) for key in lists))
+    assert not all(map(is_out_of_memory, replies))
+    for key, reply in zip(lists, replies, strict=True):
+        assert is_out_of_memory(reply) or reply == [ELEMENT] * 500
+        assert near.call("LLEN", key) == (500 if is_out_of_memory(reply) else 0)
     assert far.call("PING") == b"PONG"
+
+
+def test_a_pipeline_gets_the_replies_of_several_shards_that_do_not_fit_together(clients, keys):
+    near, far = clients
+    for key in keys:
+        fill(near, key, 450)
+    commands = [command for key in keys for command in (("INCR", f"{{{key}}}count"), ("LPOP", key, 450), ("LLEN", key))]
+    assert far.pipeline(commands) == [1, [ELEMENT] * 450, 0] * len(keys)

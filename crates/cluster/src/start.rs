@@ -38,7 +38,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     let coordinator = Arc::new(Coordinator {
         server: Arc::clone(server),
         node: Arc::clone(&server.node),
-        connections: Connections::default(),
+        connections: Connections::new(server.settings.data_dir()),
         answer: dispatch::answer,
         credentials,
         data_dir: server.settings.data_dir(),

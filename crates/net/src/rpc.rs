@@ -7,14 +7,15 @@
 //!
 //! Each pair of nodes has two connections in each direction, so that a large value does not delay reports.
 //!
-//! Invariant: a connection never repeats a request. If it breaks, the outcome of its open requests is unknown. So is that of a request
-//! whose answer does not fit in memory.
+//! Invariant: a connection never repeats a request. If it breaks, the outcome of its open requests is unknown.
 
 mod frames;
+mod parked;
 
 pub use self::frames::Body;
+pub use self::parked::ParkedAnswer;
 
-use self::frames::{FrameReader, Outgoing, SKIPPED};
+use self::frames::{FrameReader, Outgoing, Received};
 use crate::stream::Stream;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
@@ -22,6 +23,7 @@ use placement::NodeId;
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -100,7 +102,7 @@ impl Kind {
 /// A request that awaits its answer.
 #[derive(Default)]
 struct Open {
-    answer: Option<io::Result<Vec<u8>>>,
+    answer: Option<Received>,
     waker: Option<Waker>,
     age_ticks: u8,
 }
@@ -135,9 +137,9 @@ struct Slot {
 }
 
 /// The connections that this node has opened.
-#[derive(Default)]
 pub struct Connections {
     slots: Mutex<BTreeMap<(NodeId, bool), Slot>>,
+    parking_dir: PathBuf,
 }
 
 /// A request that was sent. Dropping it cancels it.
@@ -145,10 +147,14 @@ pub struct Request {
     connection: Arc<Connection>,
     id: u64,
     is_answered: bool,
+    parked: Option<ParkedAnswer>,
 }
 
 impl Request {
     /// Waits for the answer. It can be called again after it was interrupted, but not after it has returned.
+    ///
+    /// # Errors
+    /// The connection has broken, or the process has no memory for the answer; see [`Request::take_parked`].
     pub async fn answer(&mut self) -> io::Result<Vec<u8>> {
         poll_fn(|ctx| self.poll_answer(ctx, u8::MAX)).await.expect("no request gets that old")
     }
@@ -164,7 +170,12 @@ impl Request {
         if let Some(answer) = open.answer.take() {
             requests.open.remove(&self.id);
             self.is_answered = true;
-            Poll::Ready(Some(answer))
+            self.parked = match answer {
+                Received::InMemory(body) => return Poll::Ready(Some(Ok(body))),
+                Received::Parked(parked) => Some(parked),
+                Received::Dropped => None,
+            };
+            Poll::Ready(Some(Err(io::ErrorKind::OutOfMemory.into())))
         } else if requests.is_broken {
             Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::ConnectionReset, "the connection to the node broke"))))
         } else if age_ticks_max <= open.age_ticks {
@@ -173,6 +184,11 @@ impl Request {
             open.waker = Some(ctx.waker().clone());
             Poll::Pending
         }
+    }
+
+    /// The answer, if it has arrived while the process had no memory for it.
+    pub fn take_parked(&mut self) -> Option<ParkedAnswer> {
+        self.parked.take()
     }
 
     /// Asks the other node to stop waiting.
@@ -208,20 +224,20 @@ impl Connection {
         let id = requests.last_id;
         requests.open.insert(id, Open::default());
         drop(requests);
-        Ok(Request { connection: self, id, is_answered: false })
+        Ok(Request { connection: self, id, is_answered: false, parked: None })
     }
 
-    async fn run(self: Arc<Self>, stream: Stream) {
+    async fn run(self: Arc<Self>, stream: Stream, parking_dir: PathBuf) {
         let (reader, writer) = tokio::io::split(stream);
         let mut reader = FrameReader::new(reader);
-        let mut deliver = |id, kind, body| {
+        let mut deliver = |id, received| {
             if let Some(open) = self.requests.lock().open.get_mut(&id) {
-                open.answer = Some(if kind == SKIPPED { Err(io::ErrorKind::OutOfMemory.into()) } else { Ok(body) });
+                open.answer = Some(received);
                 open.wake();
             }
         };
         tokio::select! {
-            () = async { while reader.read(&mut deliver).await.is_ok() {} } => {}
+            () = async { while reader.read_answers(&parking_dir, &mut deliver).await.is_ok() {} } => {}
             _ = self.frames.write_to(writer) => {}
             () = self.age_requests() => {}
         }
@@ -246,6 +262,11 @@ impl Connection {
 }
 
 impl Connections {
+    /// No connections yet. Answers for which the process has no memory will be parked in `parking_dir`.
+    pub fn new(parking_dir: PathBuf) -> Connections {
+        Connections { slots: Mutex::default(), parking_dir }
+    }
+
     /// The usable connection for requests of this kind to a node, if there is one.
     pub fn find(&self, node: NodeId, kind: Kind) -> Option<Arc<Connection>> {
         let connection = self.slots.lock().get(&(node, kind.is_bulk()))?.connection.clone();
@@ -282,7 +303,7 @@ impl Connections {
             return Ok(connection);
         }
         let connection = Arc::<Connection>::default();
-        tokio::spawn(Arc::clone(&connection).run(dial.await?));
+        tokio::spawn(Arc::clone(&connection).run(dial.await?, self.parking_dir.clone()));
         self.slots.lock().entry((node, kind.is_bulk())).or_default().connection = Some(Arc::clone(&connection));
         Ok(connection)
     }

@@ -60,6 +60,9 @@ const IS_SECURE: u64 = 1 << 32;
 const REPLY_MIB_SHIFT: u32 = 33;
 const REPLY_MIB_MASK: u64 = (1 << 16) - 1;
 
+/// The flag of [`Call::shares_reply_memory`]. Earlier releases ignore it.
+const SHARES_REPLY_MEMORY: u64 = 1 << 49;
+
 /// The flag of [`Call::ignores_quota`].
 const IGNORES_QUOTA: u64 = 1 << 8;
 
@@ -174,6 +177,8 @@ pub struct Call {
     pub is_secure: bool,
     /// The caller has memory for replies of this size, unless they come in parts. It is sent in whole MiB, up to 64 GiB.
     pub reply_bytes_max: Option<usize>,
+    /// That size is only this call's share. The caller understands [`Outcome::TooLarge`].
+    pub shares_reply_memory: bool,
     /// It may wait for a key. This is not sent.
     pub may_block: bool,
     /// It may write, and its receipts would show whether it has. This is not sent: the caller adds a [ticket](crate::ticket).
@@ -209,6 +214,8 @@ pub enum Outcome {
     Closes = 8,
     /// The command after the last reply has changed nothing, because its script uses a key outside its slots. No later one has run.
     Strayed = 9,
+    /// The command after the last reply has changed nothing, because its reply exceeds the call's share. No later one has run.
+    TooLarge = 10,
 }
 
 /// The replies to a call.
@@ -319,6 +326,7 @@ impl Call {
             (IS_PRIMARY, self.is_primary),
             (IS_EXACT, self.is_exact),
             (IS_SECURE, self.is_secure),
+            (SHARES_REPLY_MEMORY, self.shares_reply_memory),
             (HAS_S3_REQUEST, self.s3_request.is_some()),
             (HAS_STEP, self.step.is_some()),
             (HAS_SUBSCRIPTIONS, self.subscriptions.is_some()),
@@ -418,6 +426,7 @@ impl Call {
             is_exact: flags & IS_EXACT != 0,
             is_secure: flags & IS_SECURE != 0,
             reply_bytes_max: (flags >> REPLY_MIB_SHIFT & REPLY_MIB_MASK).checked_sub(1).map(|mib| (mib as usize) << 20),
+            shares_reply_memory: flags & SHARES_REPLY_MEMORY != 0,
             may_block: false,
             leaves_receipts: false,
             is_repeatable: false,
@@ -457,10 +466,10 @@ impl Answer {
 
     /// Reads the body of an answer, from `start` on.
     pub fn decode(mut bytes: Vec<u8>, start: usize) -> Result<Answer, Truncated> {
-        use Outcome::{Canceled, Closes, Continues, NoScript, Ran, Refused, Strayed, Unknown, WatchLost};
+        use Outcome::{Canceled, Closes, Continues, NoScript, Ran, Refused, Strayed, TooLarge, Unknown, WatchLost};
         let mut reader = Reader::new(&bytes[start..]);
         let number = reader.u8()?;
-        let outcome = [Ran, Refused, Canceled, WatchLost, Unknown, NoScript, Continues, Closes, Strayed]
+        let outcome = [Ran, Refused, Canceled, WatchLost, Unknown, NoScript, Continues, Closes, Strayed, TooLarge]
             .into_iter()
             .find(|outcome| *outcome as u8 == number);
         let (db, version) = (read_db(&mut reader)?, reader.varint()?.checked_sub(1).map(Version));
@@ -487,6 +496,7 @@ mod tests {
         (call.wants_term, call.ignores_quota, call.waited_ms) = (true, true, 300);
         call = Call { first_message: 9, debugs: true, is_quick: true, takes_parts: true, may_stray: true, ..call };
         call.reply_bytes_max = Some(70 << 20);
+        call.shares_reply_memory = true;
         call.s3_request = Some(S3Context { operation: "PutObject".into(), id: "7".into(), user: Some(Vec::new()) });
         Call::put_command(&mut call.commands, "set", [&b"key"[..], b""].into_iter());
         let (_, read) = Call::decode(call.encode(None), false).unwrap();

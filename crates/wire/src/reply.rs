@@ -288,6 +288,7 @@ impl<'a> Reply<'a> {
         if self.is_refused || memory.is_lost {
             return false;
         }
+        memory.has_exceeded_receiver |= !is_deliverable;
         let is_measured = may_refuse || memory.may_lose;
         is_deliverable && memory.enlarge(self.out, copied_bytes, is_measured) || self.refuse()
     }

@@ -49,6 +49,8 @@ pub struct ReplyMemory {
     is_over_output_limit: bool,
     /// The size of the replies for which the node that receives them has memory. `None` if they need no memory elsewhere.
     pub receiver_bytes_max: Option<usize>,
+    /// Whether a reply was refused because it exceeds that size.
+    pub has_exceeded_receiver: bool,
     /// Whether a reply that may not be refused is left incomplete if it would exhaust the process.
     pub(crate) may_lose: bool,
     pub(crate) is_lost: bool,

@@ -139,13 +139,17 @@ impl ShardManager {
         };
         let mut request = sent.ok_or(Lost::NotSent)?;
         let prompt = if call.is_quick { request.prompt_answer().await } else { None };
-        let bytes = if let Some(answer) = prompt {
-            answer.map_err(|_| Lost::Interrupted)?
+        let answered = if let Some(answer) = prompt {
+            answer.map_err(|_| Lost::Interrupted)
         } else {
             let may_leave = ticket.is_some() || call.is_repeatable;
             let answer =
-                Box::pin(self.await_answer(&coordinator.server, (call.shard, node), may_leave, request, cancel));
-            self.renewing((node, callee), call.shard, ticket, answer).await?
+                Box::pin(self.await_answer(&coordinator.server, (call.shard, node), may_leave, &mut request, cancel));
+            self.renewing((node, callee), call.shard, ticket, answer).await
+        };
+        let bytes = match request.take_parked().filter(|_| !call.is_repeatable) {
+            Some(parked) => Box::pin(parked.load()).await.ok_or(Lost::Interrupted)?,
+            None => answered?,
         };
         let start = if ticket.is_some() { self.horizons.take_from(call.shard, node, &bytes)? } else { 0 };
         Answer::decode(bytes, start).map_err(|_| Lost::Interrupted)
@@ -172,7 +176,7 @@ impl ShardManager {
         main: &Server,
         (shard, node): (u32, NodeId),
         may_leave: bool,
-        mut request: Request,
+        request: &mut Request,
         mut cancel: BoxFuture<'_, ()>,
     ) -> Result<Vec<u8>, Lost> {
         let (mut is_canceled, mut is_slow, mut was_replaced) = (false, false, false);

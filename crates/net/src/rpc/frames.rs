@@ -3,9 +3,11 @@
 //! Invariant: frames are written in the order in which they were added.
 
 use super::Kind;
+use super::parked::{self, ParkedAnswer};
 use base::{Reader, Truncated};
 use parking_lot::Mutex;
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::Notify;
@@ -13,10 +15,6 @@ use tokio::sync::Notify;
 /// Bytes of one read. A larger body is written from a buffer of its own.
 const BUFFER_BYTES: usize = 64 << 10;
 const HEAD_BYTES: usize = 17;
-/// An answer is in its frame, and in the reply to its client.
-const ANSWER_COPY_COUNT: usize = 2;
-/// Takes the place of the kind of an answer for which the process has no memory. No frame has this number.
-pub(super) const SKIPPED: u8 = 0;
 
 fn put_head(out: &mut Vec<u8>, bytes: usize, id: u64, kind: Kind) {
     out.extend_from_slice(&(bytes as u64).to_le_bytes());
@@ -143,6 +141,14 @@ impl Outgoing {
     }
 }
 
+/// The body of an answer.
+pub(super) enum Received {
+    InMemory(Vec<u8>),
+    Parked(ParkedAnswer),
+    /// Neither the memory nor the disk had room for it.
+    Dropped,
+}
+
 pub(super) struct FrameReader<R>(BufReader<R>);
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -152,44 +158,58 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Waits for a frame. Calls `each` with its ID, kind and body, and with those of the frames that have arrived with it.
     pub(super) async fn read(&mut self, mut each: impl FnMut(u64, u8, Vec<u8>)) -> io::Result<()> {
+        let (bytes, id, kind) = self.read_head().await?;
+        each(id, kind, self.read_body(bytes).await?);
+        self.take_buffered(each);
+        Ok(())
+    }
+
+    /// As [`FrameReader::read`], for answers. One for which the process has no memory is parked in `dir`.
+    pub(super) async fn read_answers(&mut self, dir: &Path, mut each: impl FnMut(u64, Received)) -> io::Result<()> {
+        let (bytes, id, _) = self.read_head().await?;
+        if bytes <= budget::UNMEASURED_BYTES_MAX as u64 {
+            each(id, Received::InMemory(self.read_body(bytes).await?));
+        } else {
+            each(id, Box::pin(self.read_large_answer(bytes, dir)).await?);
+        }
+        self.take_buffered(|id, _, body| each(id, Received::InMemory(body)));
+        Ok(())
+    }
+
+    async fn read_head(&mut self) -> io::Result<(u64, u64, u8)> {
         let mut head = [0; HEAD_BYTES];
         self.0.read_exact(&mut head).await?;
-        let (bytes, id, kind) = read_head(&head).expect("the head is complete");
-        if kind == Kind::Answer as u8 && (budget::UNMEASURED_BYTES_MAX as u64) < bytes {
-            match Box::pin(self.read_large_answer(bytes)).await? {
-                Some(body) => each(id, kind, body),
-                None => each(id, SKIPPED, Vec::new()),
-            }
-        } else {
-            let mut body = vec![0; bytes.min(BUFFER_BYTES as u64) as usize];
-            self.0.read_exact(&mut body).await?;
-            let rest = bytes - body.len() as u64;
-            if 0 < rest && ((&mut self.0).take(rest).read_to_end(&mut body).await? as u64) < rest {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            each(id, kind, body);
+        Ok(read_head(&head).expect("the head is complete"))
+    }
+
+    async fn read_body(&mut self, bytes: u64) -> io::Result<Vec<u8>> {
+        let mut body = vec![0; bytes.min(BUFFER_BYTES as u64) as usize];
+        self.0.read_exact(&mut body).await?;
+        let rest = bytes - body.len() as u64;
+        if 0 < rest && ((&mut self.0).take(rest).read_to_end(&mut body).await? as u64) < rest {
+            return Err(io::ErrorKind::UnexpectedEof.into());
         }
+        Ok(body)
+    }
+
+    fn take_buffered(&mut self, mut each: impl FnMut(u64, u8, Vec<u8>)) {
         while let Ok((bytes, id, kind)) = read_head(self.0.buffer())
             && let Some(body) = self.0.buffer()[HEAD_BYTES..].get(..bytes as usize)
         {
             each(id, kind, body.to_vec());
             self.0.consume(HEAD_BYTES + bytes as usize);
         }
-        Ok(())
     }
 
-    /// Reads the body of an answer. If the process has no memory for it, skips it and returns `None`.
-    async fn read_large_answer(&mut self, bytes: u64) -> io::Result<Option<Vec<u8>>> {
-        let mut body = Vec::new();
-        let promise = budget::Promise::ask((bytes as usize).saturating_mul(ANSWER_COPY_COUNT));
-        let fits = promise.is_some() && body.try_reserve_exact(bytes as usize).is_ok();
+    async fn read_large_answer(&mut self, bytes: u64, dir: &Path) -> io::Result<Received> {
         let mut source = (&mut self.0).take(bytes);
-        if fits {
+        let received = if let Some((mut body, _promise)) = parked::allocate(bytes as usize) {
             while 0 < source.limit() && 0 < source.read_buf(&mut body).await? {}
+            Received::InMemory(body)
         } else {
-            tokio::io::copy(&mut source, &mut tokio::io::sink()).await?;
-        }
-        if 0 < source.limit() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(fits.then_some(body)) }
+            ParkedAnswer::store(&mut source, dir).await?.map_or(Received::Dropped, Received::Parked)
+        };
+        if 0 < source.limit() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(received) }
     }
 }
 

@@ -28,6 +28,7 @@ use engine::route::State;
 use engine::run::{Resolved, resolve_internal};
 use engine::session::S3Request;
 use engine::{Flags, Scope, Session, table};
+use journal::Position;
 use keyspace::read_ahead::ReadAhead;
 use net::future::BoxFuture;
 use placement::NodeId;
@@ -254,6 +255,7 @@ impl<'c> Callee<'c> {
             let is_numbered = call.first_message != 0 && previous.is_some_and(|row| publishes(row.spec));
             executor.session.message_number =
                 if is_numbered { call.first_message + caller.ends.len() as u64 } else { 0 };
+            let written_before = executor.session.written;
             let progress = executor.try_execute(&args, &resolved, &mut moment);
             if !matches!(progress, Progress::Finished) {
                 if progress.needs_disk() && !std::mem::replace(&mut has_read_ahead, true) {
@@ -274,6 +276,12 @@ impl<'c> Callee<'c> {
                     Err(End::Closed) => return Outcome::Canceled,
                     Ok(Some(_)) | Err(_) => return Outcome::Unknown,
                 }
+            }
+            if call.shares_reply_memory
+                && std::mem::take(&mut executor.scratch.memory.has_exceeded_receiver)
+                && executor.has_failed_without_effect(caller.ends.last().copied().unwrap_or(0), written_before)
+            {
+                return Outcome::TooLarge;
             }
             if call.joins_transactions {
                 if previous.is_some_and(|row| row.spec.scope == Scope::Queued) {
@@ -325,6 +333,13 @@ impl Executor {
             || self.scratch.apart.bytes() != 0
             || (self.server.clients.is_pausing() && self.guest.is_some() && !self.out.is_empty() && may_write)
             || (may_write && self.session.receipts.as_deref().is_some_and(Receipts::is_crowded))
+    }
+
+    /// Whether the last command, whose reply begins at `start`, can run again as if for the first time.
+    fn has_failed_without_effect(&self, start: usize, written_before: Position) -> bool {
+        self.out.get(start) == Some(&b'-')
+            && self.session.written == written_before
+            && !self.session.has_unsent_messages
     }
 
     /// Starts the disk reads for the remaining commands of a call.

@@ -47,6 +47,8 @@ struct Item {
     bytes: Range<usize>,
     reply: Option<Bytes>,
     straying: Straying,
+    /// Its reply has exceeded a share of this node's memory, so no other shard is called together with it.
+    is_large: bool,
 }
 
 /// Whether a script uses keys outside its slot.
@@ -93,7 +95,10 @@ fn next_round(items: &[Item], map: &ShardMap, db: DbId) -> Vec<(u32, Vec<usize>)
         if only_shard.is_some_and(|only| only != shard) {
             break;
         }
-        if item.straying == Straying::Possible {
+        if item.is_large && !parts.is_empty() {
+            break;
+        }
+        if item.straying == Straying::Possible || item.is_large {
             only_shard = Some(shard);
         }
         match parts.iter().position(|(called, _)| *called == shard) {
@@ -116,11 +121,15 @@ fn store_replies(items: &mut [Item], part: &[usize], called: Called) -> bool {
             (start, answered) = (end, answered + 1);
         }
     }
-    if let (Ok(Outcome::Strayed), Some(index)) = (outcome, part.get(answered)) {
-        items[*index].straying = Straying::Found;
+    match (outcome, part.get(answered)) {
+        (Ok(Outcome::Strayed), Some(index)) => items[*index].straying = Straying::Found,
+        (Ok(Outcome::TooLarge), Some(index)) => items[*index].is_large = true,
+        _ => {}
     }
-    matches!(outcome, Ok(Outcome::Ran | Outcome::Refused | Outcome::Strayed) | Err(Failure::NotSent))
-        || part[answered..].iter().all(|index| only_reads(items[*index].resolved.spec.flags))
+    matches!(
+        outcome,
+        Ok(Outcome::Ran | Outcome::Refused | Outcome::Strayed | Outcome::TooLarge) | Err(Failure::NotSent)
+    ) || part[answered..].iter().all(|index| only_reads(items[*index].resolved.spec.flags))
 }
 
 impl Dispatcher<'_> {
@@ -157,7 +166,14 @@ impl Dispatcher<'_> {
         let start = commands.len();
         Call::put_command(commands, resolved.row.spec.name, args.iter().skip(1));
         let straying = if spec.scope == Scope::Script { Straying::Unknown } else { Straying::No };
-        items.push(Item { resolved: *resolved, footprint, bytes: start..commands.len(), reply: None, straying });
+        items.push(Item {
+            resolved: *resolved,
+            footprint,
+            bytes: start..commands.len(),
+            reply: None,
+            straying,
+            is_large: false,
+        });
         self.executor.client.begin_command(resolved.number());
         true
     }
@@ -219,6 +235,9 @@ impl Dispatcher<'_> {
         let call = |(shard, part): &(u32, Vec<usize>)| {
             let mut call = self.new_call(*shard, items[part[0]].resolved.spec.flags);
             call.is_quick = self.executor.stays;
+            // All answers of a round are in memory at once.
+            call.shares_reply_memory = 1 < parts.len();
+            call.reply_bytes_max = call.reply_bytes_max.map(|bytes| bytes / parts.len());
             for item in part.iter().map(|index| &items[*index]) {
                 call.reads_anywhere &=
                     self.executor.session.needs(item.resolved.spec.flags) == keyspace::Needs::AnyNode;
@@ -235,9 +254,10 @@ impl Dispatcher<'_> {
         let follows_write = self.executor.follows_write();
         let (mut refused, mut uncertain, part_count) = (Vec::new(), Vec::new(), parts.len());
         for (called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
+            let is_too_large = called.as_ref().is_ok_and(|(_, answer)| answer.outcome == Outcome::TooLarge);
             if !store_replies(items, &part, called) {
                 uncertain.push(part);
-            } else if items[part[0]].reply.is_none() && items[part[0]].straying != Straying::Found {
+            } else if items[part[0]].reply.is_none() && items[part[0]].straying != Straying::Found && !is_too_large {
                 refused.push((shard, part));
             }
         }
@@ -279,6 +299,7 @@ mod tests {
             bytes: 0..0,
             reply: None,
             straying: Straying::No,
+            is_large: false,
         };
         lines.iter().copied().map(Command::new).map(item).collect()
     }
@@ -331,6 +352,14 @@ mod tests {
         assert!(store_replies(&mut items, &[1, 2], Ok(answer(Outcome::Strayed, ""))));
         assert_eq!(next_round(&items, &map(), SPREAD), [(1, vec![0])]);
         assert_eq!(next_round(&items[1..], &map(), SPREAD), []);
+    }
+
+    #[test]
+    fn a_command_whose_reply_exceeds_its_share_is_sent_again_without_other_shards() {
+        let mut items = items_of(&["SET b 1", "LPOP a 9", "GET a", "GET b"]);
+        assert!(store_replies(&mut items, &[1, 2], Ok(answer(Outcome::TooLarge, ""))));
+        assert_eq!(next_round(&items, &map(), SPREAD), [(1, vec![0])]);
+        assert_eq!(next_round(&items[1..], &map(), SPREAD), [(2, vec![0, 1])]);
     }
 
     #[test]
