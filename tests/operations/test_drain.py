@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import socket
 import struct
+import time
 from urllib.parse import urlsplit
 
 import pytest
@@ -237,6 +238,21 @@ def test_a_publisher_without_confirms_loses_nothing_before_it_sees_the_close(sto
     assert stop.node.call("QLEN", "queue") == 2
 
 
+def test_a_publisher_without_confirms_may_be_held_up_before_its_next_message(stop):
+    wire = amqp.Wire(stop.node.amqp_port, host=stop.node.host)
+    wire.declare("queue")
+    message = amqp.message("queue", b"x")
+    wire.socket.sendall(message[:3])
+    stop.begin()
+    assert close_code(wire) == 320
+    wire.socket.sendall(message[3:])
+    # Longer than the quiet time of other clients.
+    time.sleep(0.25)
+    wire.socket.sendall(message + amqp.method(0, amqp.CLOSE_OK))
+    stop.finish()
+    assert stop.node.call("QLEN", "queue") == 2
+
+
 def test_a_consumer_can_acknowledge_what_it_has(stop):
     wire = amqp.Wire(stop.node.amqp_port, host=stop.node.host)
     wire.declare("queue")
@@ -245,11 +261,14 @@ def test_a_consumer_can_acknowledge_what_it_has(stop):
     wire.wait(amqp.DELIVER)
     idle = amqp.Wire(stop.node.amqp_port, host=stop.node.host)
     stop.begin()
-    assert close_code(idle) == 320
+    # Celery's worker would drop its consuming connection if its idle one closed first.
+    for _ in range(20):
+        idle.declare("queue")
     # A consumer with confirms gets no grace after the close.
     wire.call(CONFIRM_SELECT, b"\0", CONFIRM_SELECT_OK)
     wire.socket.sendall(amqp.method(1, amqp.ACK, struct.pack(">QB", 1, 0)))
     assert close_code(wire) == 320
+    assert close_code(idle) == 320
     stop.finish()
     wait_until(lambda: stop.node.call("QLEN", "queue") == 1, "only the second message waits")
 

@@ -134,6 +134,8 @@ pub struct Client {
     waker: Mutex<Option<Waker>>,
     /// When its node began to stop; 0 if it has not.
     stopping_since_ns: AtomicU64,
+    /// A [`stop::StopOrder`].
+    stop_order: AtomicU8,
     /// Pushes that wait to be sent.
     pub feed: Feed,
     id: u64,
@@ -260,6 +262,7 @@ impl Client {
             first_node: OnceLock::new(),
             bytes_before_stop: OnceLock::new(),
             stopping_since_ns: AtomicU64::new(0),
+            stop_order: AtomicU8::new(stop::StopOrder::Independent as u8),
             is_closing: AtomicBool::new(false),
             draining_since_ns: AtomicU64::new(0),
             feed: Feed::new(memory.reservation()),

@@ -34,7 +34,7 @@ pub mod workers;
 
 pub use self::client::registry::{ClientRegistry, ClientTotals};
 pub use self::client::slots::Claim;
-pub use self::client::stop::QUIET_TIME;
+pub use self::client::stop::{QUIET_TIME, StopOrder};
 pub use self::client::{Client, FeedLimits, wall_us};
 pub use self::pacing::{Timeslice, reserve};
 

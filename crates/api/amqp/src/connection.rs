@@ -416,6 +416,7 @@ impl AmqpConnection {
             Box::pin(self.continue_stop(!input.is_empty())).await?;
         }
         self.report_activity();
+        self.update_stop_order();
         self.flush().await?;
         let is_due = (has_messages && !self.holds_deliveries()) || (has_frames && self.may_read());
         self.wait_for_event(input, is_due).await

@@ -11,13 +11,17 @@ use crate::channel::Channel;
 use crate::connection::{AmqpConnection, Stage};
 use crate::peer::Peer;
 use crate::refusal::Refusal;
-use clients::QUIET_TIME;
+use clients::{QUIET_TIME, StopOrder};
 use service::socket::End;
 use std::time::Duration;
 use wire::amqp::{self, Method};
 
 /// Acknowledgements are awaited until this much of `drain-timeout` is left for the close.
 const CLOSE_TIME: Duration = Duration::from_secs(1);
+
+/// A publisher without confirms is awaited until it has been silent for this long. What it sends later is lost, and a busy
+/// machine can hold it up for longer than [`QUIET_TIME`] between its last read and its next message.
+pub(crate) const PUBLISHER_QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The reason for the close of a connection that an operator has killed.
 pub(crate) const KILLED: &str = "broker forced connection closure";
@@ -38,7 +42,24 @@ fn is_receiving(channel: &Channel) -> bool {
     channel.incoming.is_some() || has_uncommitted
 }
 
+/// The place of a connection in the drain of its node.
+pub(crate) fn order(is_open: bool, is_consuming: bool) -> StopOrder {
+    match (is_open, is_consuming) {
+        (false, _) => StopOrder::Independent,
+        (true, true) => StopOrder::Consumer,
+        (true, false) => StopOrder::AfterConsumers,
+    }
+}
+
 impl AmqpConnection {
+    /// Updates the connection's place in the drain. A relay does that for its session.
+    pub(super) fn update_stop_order(&self) {
+        if matches!(self.peer, Peer::Client(..)) {
+            let is_consuming = self.channels.values().any(|one| !one.consumers.is_empty() || !one.unacked.is_empty());
+            self.executor.client().set_stop_order(order(self.stage() == Stage::Ready, is_consuming));
+        }
+    }
+
     /// Sends connection.close, unless the client is in the middle of its work.
     #[cold]
     pub(super) async fn close_if_between_messages(&mut self) -> Result<(), End> {
@@ -79,7 +100,10 @@ impl AmqpConnection {
             write_close(&mut self.out);
             self.enter(Stage::Closing);
         }
-        let is_quiet = QUIET_TIME <= self.silence().min(self.time_in_stage());
+        // Only channels without confirms are left.
+        let is_idle = self.channels.is_empty() || self.peer.uplink().is_some_and(|uplink| uplink.is_client_idle());
+        let silence_min = if is_idle { QUIET_TIME } else { PUBLISHER_QUIET_TIME };
+        let is_quiet = silence_min <= self.silence() && QUIET_TIME <= self.time_in_stage();
         if is_quiet && !has_input && !self.channels.values().any(is_receiving) {
             return Err(self.close_gracefully(End::Closed).await);
         }

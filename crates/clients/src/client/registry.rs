@@ -4,6 +4,7 @@
 //! pushes.
 
 use super::slots::{self, Claim};
+use super::stop::StopOrder;
 use super::{Client, FeedLimits, Modes, Waiting};
 use crate::feed::{Bounds, SharedBounds};
 use crate::monitor::Monitors;
@@ -361,9 +362,11 @@ impl ClientRegistry {
             }
         }
         let overdue_count = self.stop_all(timeout, |_| true).await;
-        let interrupt = |client: &Client| {
-            client.drain();
-            client.wake();
+        let interrupt = |open: &[Arc<Client>]| {
+            for client in open {
+                client.drain();
+                client.wake();
+            }
         };
         self.await_closed(DRAIN_TIME_MAX, |_| true, interrupt).await;
         for client in self.connected.lock().clients.values() {
@@ -374,9 +377,15 @@ impl ClientRegistry {
 
     /// Lets the connections that `selects` accepts end between two requests. Returns how many are open after `timeout`.
     pub async fn stop_all(&self, timeout: Duration, selects: impl Fn(&Client) -> bool) -> usize {
-        let stop = |client: &Client| {
-            if !client.was_killed() {
-                client.stop();
+        let begun = tokio::time::Instant::now();
+        let stop = |open: &[Arc<Client>]| {
+            // The other half is for the messages that publishers are sending by then.
+            let awaits_consumers =
+                begun.elapsed() < timeout / 2 && open.iter().any(|client| client.has_stop_order(StopOrder::Consumer));
+            for client in open.iter().filter(|client| !client.was_killed()) {
+                if client.is_stopping() || !(awaits_consumers && client.has_stop_order(StopOrder::AfterConsumers)) {
+                    client.stop();
+                }
             }
         };
         self.await_closed(timeout, selects, stop).await
@@ -387,7 +396,7 @@ impl ClientRegistry {
         &self,
         time_max: Duration,
         selects: impl Fn(&Client) -> bool,
-        urge: impl Fn(&Client),
+        urge: impl Fn(&[Arc<Client>]),
     ) -> usize {
         const POLL_INTERVAL: Duration = Duration::from_millis(2);
         let begun = tokio::time::Instant::now();
@@ -395,9 +404,7 @@ impl ClientRegistry {
             let is_awaited =
                 |client: &&Arc<Client>| !client.is_own.load(Ordering::Relaxed) && !client.is_guest() && selects(client);
             let open: Vec<Arc<Client>> = self.connected.lock().clients.values().filter(is_awaited).cloned().collect();
-            for client in &open {
-                urge(client);
-            }
+            urge(&open);
             if open.is_empty() || time_max <= begun.elapsed() {
                 return open.len();
             }

@@ -22,7 +22,30 @@ pub const QUIET_TIME: Duration = Duration::from_millis(100);
 /// What a protocol may send to tell an idle client of the stop.
 const FAREWELL_BYTES_MAX: u64 = 1024;
 
+/// When a connection begins to stop.
+///
+/// A worker such as Celery's drops all of its AMQP connections when one closes. If that one were idle, the worker could not
+/// acknowledge the task that it has begun on the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopOrder {
+    /// At once.
+    Independent,
+    /// At once. It has AMQP consumers, or messages to acknowledge.
+    Consumer,
+    /// When no `Consumer` is left, or after half of the time for the drain.
+    AfterConsumers,
+}
+
 impl Client {
+    /// Sets its place in the drain of its node.
+    pub fn set_stop_order(&self, order: StopOrder) {
+        self.stop_order.store(order as u8, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_stop_order(&self, order: StopOrder) -> bool {
+        self.stop_order.load(Ordering::Relaxed) == order as u8
+    }
+
     /// Asks the connection to end between two requests, and wakes it. Call it until the connection has ended.
     pub fn stop(&self) {
         let now_ns = env::monotonic_ns().max(1);

@@ -6,7 +6,7 @@
 //! 1 open       id attempt secret db frame_max channel_max blocked cancel (user vhost properties):bytes    the connection's settings
 //!              offset may_have_written entry*                                                             where the session begins
 //! 2 input      the client's frames
-//! 3 progress   received unsent wants_report is_stopping      an earlier release neither sends nor reads the last
+//! 3 progress   received unsent wants_report is_stopping is_idle      an earlier release neither sends nor reads the last two
 //! 4 close
 //!
 //! 5 report     handled is_closing wants_progress count (channel offset)* entries:bytes output
@@ -85,6 +85,8 @@ pub struct Progress {
     pub unsent_bytes: u64,
     /// The relay's node stops. All input so far has been sent, unless a barrier holds it back.
     pub is_stopping: bool,
+    /// It stops, and the client has been silent for a while. A session that has just begun cannot know that.
+    pub is_idle: bool,
 }
 
 impl Progress {
@@ -198,7 +200,7 @@ impl<'m> Message<'m> {
             Message::Input(bytes) => (2, bytes),
             Message::Progress(progress, wants_report) => {
                 put_numbers(&mut head, [progress.received_bytes, progress.unsent_bytes, (*wants_report).into()]);
-                put_varint(&mut head, progress.is_stopping.into());
+                put_numbers(&mut head, [progress.is_stopping.into(), progress.is_idle.into()]);
                 (3, &[])
             }
             Message::Close => (4, &[]),
@@ -236,7 +238,8 @@ impl<'m> Message<'m> {
                 let (received_bytes, unsent_bytes) = (reader.varint()?, reader.varint()?);
                 let wants_report = read_flag(reader)?;
                 let is_stopping = !reader.is_empty() && read_flag(reader)?;
-                Message::Progress(Progress { received_bytes, unsent_bytes, is_stopping }, wants_report)
+                let is_idle = !reader.is_empty() && read_flag(reader)?;
+                Message::Progress(Progress { received_bytes, unsent_bytes, is_stopping, is_idle }, wants_report)
             }
             4 => Message::Close,
             5 => Message::Report(Report {
@@ -369,7 +372,10 @@ mod tests {
         let messages = [
             Message::Open(Box::new(Opening { settings, offset: 1 << 40, may_have_written: true, entries: vec![1] })),
             Message::Input(b"frames"),
-            Message::Progress(Progress { received_bytes: 500, unsent_bytes: 3, is_stopping: true }, true),
+            Message::Progress(
+                Progress { received_bytes: 500, unsent_bytes: 3, is_stopping: true, is_idle: true },
+                true,
+            ),
             Message::Close,
             Message::Report(Report {
                 handled: 400,

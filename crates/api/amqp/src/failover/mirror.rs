@@ -68,6 +68,11 @@ impl Mirror {
         self.channels.is_empty()
     }
 
+    /// Whether a channel has a consumer or an unsettled delivery.
+    pub fn is_consuming(&self) -> bool {
+        self.channels.values().any(|items| items.range(..Item::Modes).next().is_some())
+    }
+
     /// Its memory.
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -83,6 +83,8 @@ pub struct Relay {
     /// The times without input and without output. They count ticks, so a freeze of this node is not the client's silence.
     unheard: Duration,
     unspoken: Duration,
+    /// When the last input arrived.
+    heard_at: Instant,
     give_up_at: Instant,
 }
 
@@ -117,6 +119,7 @@ impl Relay {
             ticks,
             unheard: Duration::ZERO,
             unspoken: Duration::ZERO,
+            heard_at: Instant::now(),
             give_up_at: Instant::now() + UNREPORTED_TIME_MAX,
         }
     }
@@ -244,6 +247,7 @@ impl Relay {
         }
         self.mirror.apply(report.entries)?;
         self.is_closing |= report.is_closing;
+        self.socket.client().set_stop_order(stop::order(!self.is_closing, self.mirror.is_consuming()));
         self.link.is_established = true;
         self.link.owes_progress |= report.wants_progress;
         self.link.received_bytes += report.output.len() as u64;
@@ -265,9 +269,14 @@ impl Relay {
         let is_ping_due = PING_INTERVAL <= state.unpinged && link.queued_bytes() == 0;
         let wants_report = self.backlog.take_request() || is_ping_due;
         let is_stopping = self.socket.client().is_stopping();
-        let progress =
-            Progress { received_bytes: state.received_bytes, unsent_bytes: self.unsent.len() as u64, is_stopping };
-        state.owes_progress |= is_stopping != state.told.is_stopping;
+        let is_idle = is_stopping && stop::PUBLISHER_QUIET_TIME <= self.heard_at.elapsed();
+        let progress = Progress {
+            received_bytes: state.received_bytes,
+            unsent_bytes: self.unsent.len() as u64,
+            is_stopping,
+            is_idle,
+        };
+        state.owes_progress |= is_stopping != state.told.is_stopping || is_idle != state.told.is_idle;
         let error_bytes = state.told.unread_bytes(state.received_bytes).abs_diff(progress.unsent_bytes);
         if std::mem::take(&mut state.owes_progress) || wants_report || PROGRESS_BYTES_MAX <= error_bytes {
             link.send(&Message::Progress(progress, wants_report));
@@ -302,6 +311,7 @@ impl Relay {
             Some(Ok(0)) => {}
             Some(Ok(_)) => {
                 self.unheard = Duration::ZERO;
+                self.heard_at = Instant::now();
                 self.is_client_gone |=
                     has_left_in_freeze(self.socket.client()) && self.backlog.drop_from_first_change();
             }

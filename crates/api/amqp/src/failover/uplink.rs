@@ -248,6 +248,11 @@ impl Uplink {
         Poll::Ready(Ok(()))
     }
 
+    /// See [`Progress::is_idle`].
+    pub fn is_client_idle(&self) -> bool {
+        self.progress.is_idle
+    }
+
     /// Has the relay close the connection, and waits until it has dropped the link. Unread input could otherwise reset the link
     /// before the relay has this message.
     pub async fn end(&mut self) {
