@@ -253,6 +253,27 @@ def test_a_publisher_without_confirms_may_be_held_up_before_its_next_message(sto
     assert stop.node.call("QLEN", "queue") == 2
 
 
+@pytest.mark.long
+def test_a_leader_that_stops_just_after_both_followers_have_restarted_loses_no_message(start_cluster):
+    cluster = start_cluster(NO_TIMEOUT, **OPTIONS)
+    leader = cluster.leader()
+    wire = amqp.Wire(leader.amqp_port, host=leader.host)
+    wire.declare("queue")
+    message = amqp.message("queue", b"x")
+    for count, follower in enumerate((node for node in cluster.nodes if node is not leader), 1):
+        wire.socket.sendall(message)
+        wait_until(lambda count=count, node=follower: node.call("QLEN", "queue") == count, "the message is stored")
+        follower.restart()
+        wait_until(lambda node=follower: node.call("SET", "key", 1) == b"OK", "the follower serves")
+    wire.socket.sendall(message + message[:3])
+    stop = Stop(leader)
+    stop.begin()
+    assert close_code(wire) == 320
+    wire.socket.sendall(message[3:] + amqp.method(0, amqp.CLOSE_OK))
+    stop.finish()
+    assert leader.call("QLEN", "queue") == 4
+
+
 def test_a_consumer_can_acknowledge_what_it_has(stop):
     wire = amqp.Wire(stop.node.amqp_port, host=stop.node.host)
     wire.declare("queue")

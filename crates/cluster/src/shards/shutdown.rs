@@ -14,6 +14,7 @@ use replication::MemberStatus;
 use service::Server;
 use service::blob_io::upload::run_blocking;
 use sharding::node_of;
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -37,14 +38,25 @@ impl ShardManager {
 
     /// Transfers the leadership of one shard, if this node has it and another one can take it.
     async fn resign(&self, cluster: &Cluster) {
+        let warm_up_time =
+            |voter: &MemberStatus| self.subscriptions.warm_up_time(|node| node == node_of(voter.member.id));
         let rank = |voter: &MemberStatus| {
-            let is_warm = self.subscriptions.warm_up_time(|node| node == node_of(voter.member.id)).is_zero();
-            (is_warm && !voter.is_full && !voter.lacks_blob_files, View::fitness(voter))
+            (!voter.is_full && !voter.lacks_blob_files, Reverse(warm_up_time(voter)), View::fitness(voter))
         };
-        if let Some(successor) = self.successors(cluster).into_iter().max_by_key(rank) {
+        let best = || self.successors(cluster).into_iter().max_by_key(rank);
+        if let Some(successor) = best() {
+            let transfer = async {
+                // A node that has just restarted lacks the receipts of recent writes, so their connections could not continue.
+                let time = warm_up_time(&successor);
+                if !time.is_zero() {
+                    tokio::time::sleep(time).await;
+                }
+                let successor = best().unwrap_or(successor);
+                cluster.transfer_leadership(Some(successor.member.id), TRANSFER_TIME_MAX).await
+            };
             tokio::select! {
                 // If it does not take over, the others elect a leader later.
-                _ = cluster.transfer_leadership(Some(successor.member.id), TRANSFER_TIME_MAX) => {}
+                _ = transfer => {}
                 () = self.await_no_successor(cluster) => tracing::info!("no other voter is left to take the leadership"),
             }
         }
