@@ -36,6 +36,7 @@ NAMES = [
     b"amqp-permissions",
     b"blob-versions",
     b"user-policies",
+    b"service-accounts",
 ]
 
 

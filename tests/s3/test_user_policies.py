@@ -219,6 +219,7 @@ def test_replace_changes_only_a_key_of_the_same_user(server):
 def test_new_rows_wait_for_the_upgrade_of_a_cluster(start_cluster):
     first = start_pending_cluster(start_cluster, 2).nodes[0]
     commands = [("USERPOLICY", "SET", "app", policy()), ("ACCESSKEY", "ADD", "default", "a.b", SECRET)]
+    commands += [("USERPOLICY", "SET", "home", policy(allow("GetObject", "box/${aws:userid}")))]
     for command in commands:
         wait_until(lambda command=command: "cluster upgrade" in str(first.try_call(*command)))
     upgrade(first)
@@ -264,3 +265,34 @@ def test_sizes_and_quotas_need_their_actions(server):
 
 def test_any_client_learns_that_a_part_of_the_admin_api_is_missing(server):
     assert send_signed(server, "GET", "/minio/admin/v3/top/locks").status == 501
+
+
+def test_the_id_of_a_user_is_its_name(server):
+    user, s3 = user_with(server, allow("PutObject", "other/${aws:userid}/*"))
+    assert [error_of(s3.put_object, Bucket="other", Key=f"{name}/a") for name in (user, "else")] == [None, DENIED]
+
+
+def test_null_tests_whether_a_listing_has_a_prefix(server):
+    for is_null, expected in (("true", [None, DENIED]), (False, [DENIED, None])):
+        _, s3 = user_with(server, allow("ListBucket", "box", Condition={"Null": {"s3:prefix": is_null}}))
+        assert [error_of(s3.list_objects_v2, Bucket="box", **more) for more in ({}, {"Prefix": "a"})] == expected
+
+
+@pytest.mark.parametrize(
+    ("condition", "expected"),
+    [
+        ({"StringLike": {"aws:Referer": "https://shop.test/*"}}, [200, 403, 403]),
+        ({"StringNotLike": {"aws:Referer": "https://shop.test/*"}}, [403, 200, 200]),
+        ({"StringEqualsIfExists": {"aws:Referer": "https://shop.test/a"}}, [200, 403, 200]),
+        ({"Null": {"aws:Referer": "false"}}, [200, 200, 403]),
+    ],
+)
+def test_a_policy_tests_the_referer(server, condition, expected):
+    bucket, pages = f"site{next(numbers)}", [{"Referer": "https://shop.test/a"}, {"Referer": "https://else.test/"}, {}]
+    server.client().create_bucket(Bucket=bucket)
+    server.call("BLOB", "PUT", bucket, "a", "value")
+    rule = allow("GetObject", f"{bucket}/*", Condition=condition)
+    key = user_with(server, rule)[0]
+    assert [send_signed(server, "GET", f"/{bucket}/a", headers=page, key=key).status for page in pages] == expected
+    server.client().put_bucket_policy(Bucket=bucket, Policy=policy(rule))
+    assert [send(server, "GET", f"/{bucket}/a", headers=page).status for page in pages] == expected

@@ -236,6 +236,11 @@ pub trait Host: UndoMemory + Send + Sync {
         true
     }
 
+    /// Whether the feature `service-accounts` is enabled.
+    fn has_service_accounts(&self) -> bool {
+        true
+    }
+
     /// Whether `json-dialect` is `redis`.
     fn has_redis_dialect(&self) -> bool {
         self.setting("json-dialect").is_some_and(|dialect| dialect == "redis")

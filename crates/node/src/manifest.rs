@@ -95,6 +95,8 @@ negotiated_features! {
     BLOB_VERSIONS = 29, "blob-versions";
     /// Users may have policies for the S3 API. Policies may test the client's address and TLS. An access key may have `.`, `@` and `+`.
     USER_POLICIES = 30, "user-policies";
+    /// Access keys may have options, and users may have groups. Policies may have `Null`, `aws:Referer` and `${aws:userid}`.
+    SERVICE_ACCOUNTS = 31, "service-accounts";
 }
 
 const _: () = assert!(

@@ -362,6 +362,10 @@ impl Host for Server {
         self.main().node.features.is_enabled(node::manifest::Features::USER_POLICIES)
     }
 
+    fn has_service_accounts(&self) -> bool {
+        self.main().node.features.is_enabled(node::manifest::Features::SERVICE_ACCOUNTS)
+    }
+
     fn has_redis_8(&self) -> bool {
         self.main().node.features.is_enabled(node::manifest::Features::REDIS_8)
     }

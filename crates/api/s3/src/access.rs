@@ -22,6 +22,7 @@ use base::TimeMs;
 use commands::blobs::policy::{Decision, implied_subcommands};
 use engine::Session;
 use engine::acl::Account;
+use hyper::header::{HeaderMap, REFERER};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use service::blob_io::blob_info::BlobInfo;
@@ -404,7 +405,8 @@ impl S3Auth for AccessKeys {
 
 impl Api {
     /// Resets the state for a new request, whose signature is not verified yet.
-    pub(super) fn begin_request(&self) {
+    pub(super) fn begin_request(&self, headers: &HeaderMap) {
+        *self.referer.lock() = headers.get(REFERER).filter(|referer| !referer.is_empty()).cloned();
         *self.request_id.lock() = random_id(&self.server).to_string();
         self.refresh_unsigned_requester();
         *self.address.lock() = Address::default();

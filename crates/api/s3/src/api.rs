@@ -11,6 +11,7 @@ use crate::signature_v2::Claim;
 use commands::blobs::policy::Peer;
 use config::Port;
 use engine::acl::Account;
+use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use service::Server;
@@ -35,7 +36,9 @@ pub struct Api {
     /// Whether the client is on this machine.
     pub(super) is_loopback: bool,
     /// What the conditions of policies test.
-    pub(super) peer: Peer,
+    pub(super) peer: Peer<'static>,
+    /// The header `Referer` of the current request.
+    pub(super) referer: Mutex<Option<HeaderValue>>,
     /// The id of the current request, for `x-amz-request-id`.
     pub(super) request_id: Mutex<String>,
     /// The details of the current request's error.
@@ -64,10 +67,11 @@ impl Api {
         executor.set_stays(calls_leader);
         let (server, needs_password) = (Arc::clone(executor.server()), executor.session().needs_password);
         let session = executor.session();
-        let peer = Peer { address: session.client_ip(server.host()), is_secure: session.is_secure };
+        let peer = Peer { address: session.client_ip(server.host()), is_secure: session.is_secure, referer: None };
         Api {
             server,
             peer,
+            referer: Mutex::default(),
             client: Arc::clone(executor.client()),
             executor: tokio::sync::Mutex::new(executor),
             presence,

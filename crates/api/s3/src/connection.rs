@@ -389,7 +389,7 @@ async fn respond(
     Handover { gate, to_leader }: Handover,
 ) -> Result<Option<Response<Body>>, HttpError> {
     let (parts, body) = request.into_parts();
-    api.begin_request();
+    api.begin_request(&parts.headers);
     let summary = RequestSummary::of(&parts);
     let cors_request = CorsRequest::of(&parts.method, &parts.headers);
     let mut response = if let Some(response) = minio_paths::respond(&api, &buckets, &parts).await {

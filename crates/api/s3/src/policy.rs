@@ -10,9 +10,10 @@ use crate::api::Api;
 use crate::versions::Target;
 use base::TimeMs;
 use commands::blobs::config::{ConfigKind, POLICY_SINCE_ROW};
-use commands::blobs::policy::{Decision, Policy, PolicyUser, Principal};
+use commands::blobs::policy::{Decision, Peer, Policy, PolicyUser, Principal};
 use engine::acl::{Account, note_policy_denial};
 use engine::session::S3Request as RequestInfo;
+use hyper::header::HeaderValue;
 use s3s::dto::{
     DeleteBucketPolicyInput, DeleteBucketPolicyOutput, GetBucketPolicyInput, GetBucketPolicyOutput,
     GetBucketPolicyStatusInput, GetBucketPolicyStatusOutput, PolicyStatus, PutBucketPolicyInput, PutBucketPolicyOutput,
@@ -72,20 +73,26 @@ impl Api {
         // Otherwise a Deny statement for everyone would keep its author from changing it.
         let replace: [&[u8]; 4] = [b"BLOB", b"SETCONFIG", bucket.as_bytes(), b"POLICY"];
         let is_manager = is_owner
-            || requester.account().is_some_and(|one| self.policy_user(one).decide(&replace, "") == Decision::Allow);
-        let principal = Principal::new(requester.account().map(Arc::as_ref), is_manager, since, deletions, self.peer);
+            || requester
+                .account()
+                .is_some_and(|one| self.ask_policies(one, |user| user.decide(&replace, "")) == Decision::Allow);
+        let referer = self.referer.lock().clone();
+        let peer = Peer { referer: referer.as_ref().map(HeaderValue::as_bytes), ..self.peer };
+        let principal = Principal::new(requester.account().map(Arc::as_ref), is_manager, since, deletions, peer);
         Ok(Policy::stored(text.as_bytes()).decide(principal, args, &self.request_state.lock().operation))
     }
 
     /// What the requester's own policies say about a command.
     pub(super) fn decide_for_user(&self, args: &[&[u8]]) -> Decision {
         let Some(account) = self.requester.lock().account().cloned() else { return Decision::Neither };
-        self.policy_user(&account).decide(args, &self.request_state.lock().operation)
+        self.ask_policies(&account, |user| user.decide(args, &self.request_state.lock().operation))
     }
 
-    /// A user on this connection.
-    pub(super) fn policy_user<'u>(&'u self, account: &'u Account) -> PolicyUser<'u> {
-        PolicyUser { users: self.server.host().users(), account, peer: self.peer }
+    /// Asks the policies of a user about the current request.
+    pub(super) fn ask_policies(&self, account: &Account, ask: impl FnOnce(PolicyUser<'_>) -> Decision) -> Decision {
+        let referer = self.referer.lock().clone();
+        let peer = Peer { referer: referer.as_ref().map(HeaderValue::as_bytes), ..self.peer };
+        ask(PolicyUser { users: self.server.host().users(), account, peer })
     }
 
     /// Whether the requester's own policies allow a command on a bucket.

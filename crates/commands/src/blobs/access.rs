@@ -73,7 +73,7 @@ fn is_granted(call: &mut Call<'_>, bucket: &Bucket, args: Option<&[&[u8]]>) -> R
     let (account, deletions) = (&*call.session.user, call.host.users().deletions());
     let is_owner = settings::find(&rows, "owner") == Some(account.name())
         && !deletions.is_of_earlier_user(account.name(), time("owner-since").max(bucket.created));
-    let peer = Peer { address: call.session.client_ip(call.host), is_secure: call.session.is_secure };
+    let peer = Peer { address: call.session.client_ip(call.host), is_secure: call.session.is_secure, referer: None };
     let principal = Principal::new(Some(account), is_owner, time(POLICY_SINCE_ROW), deletions, peer);
     let decision = Policy::stored(text).decide(principal, args.unwrap_or(&call.args.iter().collect::<Vec<_>>()), "");
     if decision == Decision::Deny {

@@ -81,7 +81,7 @@ fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
     if kind.bytes_max() < text.len() {
         return Err(kind.error(&format!("it has more than {} bytes", kind.bytes_max())));
     }
-    Policy::parse_for_users(text).map_err(|reason| kind.error(&reason))?;
+    Policy::parse_for_users(text).map_err(|reason| kind.error(&reason))?.ensure_readable(call)?;
     store(call, Some(text))
 }
 

@@ -173,7 +173,7 @@ impl AdminRoute {
         api.ensure_slot()?;
         let requester = api.requester();
         let is_allowed = requester.account().is_some_and(|account| {
-            match api.policy_user(account).decide_admin(self.operation.actions(query)) {
+            match api.ask_policies(account, |user| user.decide_admin(self.operation.actions(query))) {
                 Decision::Neither => !account.is_limited(),
                 decision => decision == Decision::Allow,
             }

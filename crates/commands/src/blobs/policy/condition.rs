@@ -1,4 +1,4 @@
-//! The conditions of a statement: on the prefix and delimiter of a listing, and on the client's connection.
+//! The conditions of a statement: on the prefix and delimiter of a listing, on the client's connection, and on the referring page.
 //!
 //! Source: AWS IAM User Guide, "Condition operators".
 
@@ -8,13 +8,15 @@ use crate::blobs::document::{self, Invalid};
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// The connection of a request.
+/// Where a request comes from.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Peer {
+pub struct Peer<'a> {
     /// `aws:SourceIp`; `None` for a Unix socket.
     pub address: Option<IpAddr>,
     /// `aws:SecureTransport`.
     pub is_secure: bool,
+    /// `aws:Referer`; only an S3 request can have it.
+    pub referer: Option<&'a [u8]>,
 }
 
 /// One key of one operator.
@@ -32,6 +34,19 @@ enum Test {
     Delimiter(Vec<Pattern>),
     SourceIp(Vec<Network>),
     SecureTransport(Vec<bool>),
+    Referer(Vec<Pattern>),
+    /// Whether the request lacks the key.
+    Null(Key, Vec<bool>),
+}
+
+/// A key that `Null` can test.
+#[derive(Clone, Copy, Debug)]
+enum Key {
+    Prefix,
+    Delimiter,
+    SourceIp,
+    SecureTransport,
+    Referer,
 }
 
 /// A range of addresses in CIDR notation.
@@ -77,17 +92,23 @@ impl Test {
         let patterns = || document::texts(values, key)?.into_iter().map(|text| Pattern::parse(text, syntax)).collect();
         let network =
             |text| Network::parse(text).ok_or_else(|| format!("{text:?} is not an IP address or a CIDR range"));
+        let booleans = || {
+            let booleans: Option<Vec<bool>> = document::elements(values).iter().map(parse_boolean).collect();
+            booleans.filter(|booleans| !booleans.is_empty()).ok_or_else(|| format!("{key} must be true or false"))
+        };
         match (operator, key.to_ascii_lowercase().as_str()) {
             ("StringEquals" | "StringLike", "s3:prefix") => Result::map(patterns(), Test::Prefix),
             ("StringEquals" | "StringLike", "s3:delimiter") => Result::map(patterns(), Test::Delimiter),
             ("IpAddress", "aws:sourceip") => {
                 document::texts(values, key)?.into_iter().map(network).collect::<Result<_, _>>().map(Test::SourceIp)
             }
-            ("Bool" | "StringEquals", "aws:securetransport") => {
-                let booleans: Option<Vec<bool>> = document::elements(values).iter().map(parse_boolean).collect();
-                let booleans = booleans.filter(|booleans| !booleans.is_empty());
-                booleans.map(Test::SecureTransport).ok_or_else(|| format!("{key} must be true or false"))
-            }
+            ("Bool" | "StringEquals", "aws:securetransport") => booleans().map(Test::SecureTransport),
+            ("StringEquals" | "StringLike", "aws:referer") => Result::map(patterns(), Test::Referer),
+            ("Null", "s3:prefix") => Ok(Test::Null(Key::Prefix, booleans()?)),
+            ("Null", "s3:delimiter") => Ok(Test::Null(Key::Delimiter, booleans()?)),
+            ("Null", "aws:sourceip") => Ok(Test::Null(Key::SourceIp, booleans()?)),
+            ("Null", "aws:securetransport") => Ok(Test::Null(Key::SecureTransport, booleans()?)),
+            ("Null", "aws:referer") => Ok(Test::Null(Key::Referer, booleans()?)),
             _ => Err(format!("the condition key {key:?} is not supported with {operator}")),
         }
     }
@@ -101,6 +122,7 @@ impl Condition {
             let plain = operator.strip_suffix("IfExists");
             let (positive, is_negated) = match plain.unwrap_or(operator) {
                 known @ ("StringEquals" | "StringLike" | "IpAddress" | "Bool") => (known, false),
+                "Null" if plain.is_none() => ("Null", false),
                 "StringNotEquals" => ("StringEquals", true),
                 "StringNotLike" => ("StringLike", true),
                 "NotIpAddress" => ("IpAddress", true),
@@ -114,9 +136,18 @@ impl Condition {
         Ok(conditions)
     }
 
-    /// Whether it tests the connection, and not a listing.
+    /// Whether it tests where the request comes from, and not a listing.
     pub(super) fn is_about_peer(&self) -> bool {
-        matches!(self.test, Test::SourceIp(_) | Test::SecureTransport(_))
+        !matches!(self.test, Test::Prefix(_) | Test::Delimiter(_) | Test::Null(Key::Prefix | Key::Delimiter, _))
+    }
+
+    /// Whether releases without the feature `service-accounts` cannot read it.
+    pub(super) fn needs_service_accounts(&self) -> bool {
+        match &self.test {
+            Test::Prefix(patterns) | Test::Delimiter(patterns) => patterns.iter().any(Pattern::has_user_id),
+            Test::SourceIp(_) | Test::SecureTransport(_) => false,
+            Test::Referer(_) | Test::Null(..) => true,
+        }
     }
 
     /// Whether it holds only for clients in some narrow networks.
@@ -125,13 +156,21 @@ impl Condition {
             && matches!(&self.test, Test::SourceIp(networks) if networks.iter().all(Network::is_narrow))
     }
 
-    pub(super) fn holds(&self, access: &Access<'_>, user: Option<&[u8]>, peer: Peer) -> bool {
-        let any_matches = |patterns: &[Pattern], text| patterns.iter().any(|one| one.matches(text, user));
+    pub(super) fn holds(&self, access: &Access<'_>, user: Option<&[u8]>, peer: Peer<'_>) -> bool {
+        let any_matches = |patterns: &[Pattern], text: &[u8]| patterns.iter().any(|one| one.matches(text, user));
         let matches = match &self.test {
             Test::Prefix(patterns) => access.prefix.map(|text| any_matches(patterns, text)),
             Test::Delimiter(patterns) => access.delimiter.map(|text| any_matches(patterns, text)),
             Test::SourceIp(networks) => peer.address.map(|address| networks.iter().any(|one| one.contains(address))),
             Test::SecureTransport(values) => Some(values.contains(&peer.is_secure)),
+            Test::Referer(patterns) => peer.referer.map(|text| any_matches(patterns, text)),
+            Test::Null(key, values) => Some(values.contains(&match key {
+                Key::Prefix => access.prefix.is_none_or(<[u8]>::is_empty),
+                Key::Delimiter => access.delimiter.is_none(),
+                Key::SourceIp => peer.address.is_none(),
+                Key::SecureTransport => false,
+                Key::Referer => peer.referer.is_none(),
+            })),
         };
         matches.map_or(self.holds_if_absent, |matches| matches != self.is_negated)
     }

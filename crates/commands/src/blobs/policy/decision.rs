@@ -27,7 +27,7 @@ pub struct Principal<'a> {
     pub(super) is_manager: bool,
     /// The policy was written for an earlier user with its name.
     pub(super) is_successor: bool,
-    pub(super) peer: Peer,
+    pub(super) peer: Peer<'a>,
 }
 
 /// A parsed policy.

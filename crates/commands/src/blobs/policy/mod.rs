@@ -59,6 +59,15 @@ pub(super) fn ensure_available(call: &Call<'_>) -> Result<(), Error> {
     if call.host.has_user_policies() { Ok(()) } else { Err(LATER) }
 }
 
+/// Refuses something new before the feature `service-accounts` is enabled.
+pub(super) fn ensure_service_accounts(call: &Call<'_>) -> Result<(), Error> {
+    const LATER: Error = Error::at(
+        Limit::Feature,
+        "ERR service accounts, and policies with Null, aws:Referer or aws:userid are available after `larder cluster upgrade`",
+    );
+    if call.host.has_service_accounts() { Ok(()) } else { Err(LATER) }
+}
+
 impl<'a> Principal<'a> {
     /// `policy_since` is the time at which the policy was stored.
     pub fn new(
@@ -66,7 +75,7 @@ impl<'a> Principal<'a> {
         is_owner: bool,
         policy_since: TimeMs,
         deletions: &Deletions,
-        peer: Peer,
+        peer: Peer<'a>,
     ) -> Self {
         let name = account.map(Account::name);
         Principal {
@@ -86,6 +95,12 @@ impl Policy {
         parse(text).or_else(|_| parse(DENY_ALL)).expect("the constant is a valid policy")
     }
 
+    /// Refuses a policy that some members of the cluster may be unable to read.
+    pub(super) fn ensure_readable(&self, call: &Call<'_>) -> Result<(), Error> {
+        let is_new = self.statements.iter().any(statement::Statement::needs_service_accounts);
+        if is_new { ensure_service_accounts(call) } else { Ok(()) }
+    }
+
     /// Whether it lets anyone destroy a version.
     pub(super) fn grants_delversion(&self) -> bool {
         let granted = self.statements.iter().filter(|statement| statement.allows);
@@ -95,6 +110,7 @@ impl Policy {
     /// Checks a new policy against its bucket, the users and the permissions of its author. Returns the time to store
     /// with it.
     pub(super) fn validate(&self, call: &mut Call<'_>, bucket: &[u8]) -> Result<TimeMs, Error> {
+        self.ensure_readable(call)?;
         let (users, mut since, mut granted) = (call.host.users(), call.now(), Actions::NONE);
         for statement in &self.statements {
             statement.ensure_about(bucket).map_err(|reason| ConfigKind::Policy.error(&reason))?;

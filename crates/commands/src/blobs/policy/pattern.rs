@@ -1,4 +1,4 @@
-//! The patterns of a policy: `*` matches any bytes, `?` one character, and `${aws:username}` the name of the user.
+//! The patterns of a policy: `*` matches any bytes, `?` one character, and `${aws:username}` or `${aws:userid}` the name of the user.
 //!
 //! `base::glob` does not fit: in a policy, brackets and backslashes are ordinary characters.
 
@@ -10,6 +10,8 @@ enum Token {
     Any,
     One,
     UserName,
+    /// As in MinIO, the ID of a user is its name.
+    UserId,
 }
 
 /// Which characters of a pattern are special.
@@ -38,7 +40,8 @@ impl Pattern {
                     match variable {
                         [b'{', escaped @ (b'*' | b'?' | b'$'), b'}'] => Token::Byte(*escaped),
                         _ if variable.eq_ignore_ascii_case(b"{aws:username}") => Token::UserName,
-                        _ => return Err(format!("{text:?} has a variable other than ${{aws:username}}")),
+                        _ if variable.eq_ignore_ascii_case(b"{aws:userid}") => Token::UserId,
+                        _ => return Err(format!("{text:?} has a variable other than aws:username and aws:userid")),
                     }
                 }
                 _ => Token::Byte(byte),
@@ -56,6 +59,10 @@ impl Pattern {
     pub(super) fn is_about(&self, bucket: &[u8]) -> bool {
         let end = self.0.iter().position(|token| *token == Token::Byte(b'/')).unwrap_or(self.0.len());
         matches(&self.0[..end], bucket, Some(bucket))
+    }
+
+    pub(super) fn has_user_id(&self) -> bool {
+        self.0.contains(&Token::UserId)
     }
 
     /// Whether the pattern, as a resource, can match an object.
@@ -79,7 +86,7 @@ fn matches(tokens: &[Token], text: &[u8], user: Option<&[u8]>) -> bool {
             }
             Some(Token::Byte(byte)) => (rest.first() == Some(byte)).then_some(1),
             Some(Token::One) => character_bytes(rest),
-            Some(Token::UserName) => user.filter(|name| rest.starts_with(name)).map(<[u8]>::len),
+            Some(Token::UserName | Token::UserId) => user.filter(|name| rest.starts_with(name)).map(<[u8]>::len),
         };
         if let Some(bytes) = matched_bytes {
             (token_at, text_at) = (token_at + 1, text_at + bytes);

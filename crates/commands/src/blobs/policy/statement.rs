@@ -161,6 +161,11 @@ impl Statement {
         self.conditions.iter().any(Condition::is_about_peer)
     }
 
+    /// Whether releases without the feature `service-accounts` cannot read it.
+    pub(super) fn needs_service_accounts(&self) -> bool {
+        self.resources.iter().any(Pattern::has_user_id) || self.conditions.iter().any(Condition::needs_service_accounts)
+    }
+
     /// Refuses resources of other buckets, and a Deny statement that could never match.
     pub(super) fn ensure_about(&self, bucket: &[u8]) -> Result<(), Invalid> {
         if !self.resources.iter().all(|resource| resource.is_about(bucket)) {
@@ -188,7 +193,7 @@ impl Statement {
     }
 
     /// Whether the resources and the conditions match.
-    pub(super) fn covers(&self, access: &Access<'_>, user: Option<&[u8]>, peer: Peer) -> bool {
+    pub(super) fn covers(&self, access: &Access<'_>, user: Option<&[u8]>, peer: Peer<'_>) -> bool {
         let mut names = [Some(&access.resource), access.alias.as_ref()].into_iter().flatten();
         let is_listed = names.any(|name| self.resources.iter().any(|one| one.matches(name, user)));
         (is_listed != self.excludes_resources || access.performed.overlaps(Actions::OF_ADMIN_API))

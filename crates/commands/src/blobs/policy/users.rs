@@ -62,7 +62,7 @@ pub struct PolicyUser<'u> {
     /// The user.
     pub account: &'u Account,
     /// Its connection.
-    pub peer: Peer,
+    pub peer: Peer<'u>,
 }
 
 impl PolicyUser<'_> {
