@@ -48,6 +48,7 @@ pub struct Credit {
     since_ms: AtomicI64,
     is_outranked: AtomicBool,
     needs_cut: AtomicBool,
+    is_alternating: AtomicBool,
     /// The consumer's account, and its rules at the time of the last check.
     checked: Mutex<Option<(Arc<Account>, Arc<User>)>>,
 }
@@ -90,6 +91,16 @@ impl Credit {
     /// Whether [`Credit::request_cut`] was called since the last call.
     pub fn take_cut_request(&self) -> bool {
         self.needs_cut.swap(false, Ordering::SeqCst)
+    }
+
+    /// Whether the priorities of its queue take turns, instead of the highest going first.
+    pub fn is_alternating(&self) -> bool {
+        self.is_alternating.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Credit::is_alternating`], before the command begins.
+    pub fn set_alternating(&self, is_alternating: bool) {
+        self.is_alternating.store(is_alternating, Ordering::Relaxed);
     }
 
     /// Whether a consumer with a higher priority can receive messages, so that this one must not.

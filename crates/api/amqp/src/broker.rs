@@ -22,6 +22,7 @@ use crate::policy::Policy;
 use crate::refusal::logged;
 use crate::rows::{self, DecodedRow};
 use crate::topology::{ConsumerId, ExchangeKind, Name, Queue, Topology};
+use crate::version::RabbitmqVersion;
 use crate::vhosts::Registry;
 use base::DbId;
 use config::Port;
@@ -516,7 +517,7 @@ impl Broker {
             return Ok(());
         }
         let (work, mut is_done) = ("requeue unacknowledged messages", false);
-        if let Some(limit) = policy.delivery_limit {
+        if let Some(limit) = RabbitmqVersion::of(&self.server).delivery_limit(&policy) {
             let reply = executor.query(&[b"AMQP", b"RECOVER", &vhost.key(name), limit.to_string().as_bytes()]).await;
             if let Some(Value::Array(ids)) = logged(reply, work)? {
                 let ids: Vec<Vec<u8>> = ids.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect();

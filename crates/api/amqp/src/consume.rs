@@ -12,6 +12,7 @@ use crate::message::{MessageReader, QueuedMessage, visible_properties};
 use crate::publish::REPLY_TO;
 use crate::refusal::{MethodError, Refusal, logged};
 use crate::topology::{Consumer, ConsumerId, Name};
+use crate::version::RabbitmqVersion;
 use crate::vhosts::queue_of_id;
 use crate::{changes, names};
 use engine::credit::Credit;
@@ -235,6 +236,7 @@ impl AmqpConnection {
         let count = if no_ack && self.peer.uplink().is_none() { b"-1" } else { &b"1"[..] };
         let args = [b"AMQP", b"TAKE", name.as_bytes(), b"0", BATCH_BYTES, &vhost.key(queue), count];
         let credit = Arc::new(Credit::unlimited());
+        credit.set_alternating(RabbitmqVersion::of(&self.broker.server).has_two_priorities(&policy));
         self.executor.session().credit = Some(Arc::clone(&credit));
         let mut reply = self.execute_unless_disconnected(queue, &args).await?;
         // AMQP TAKE skips only a limited number of expired messages.
@@ -335,17 +337,8 @@ impl AmqpConnection {
                 return Ok(());
             }
             Settlement::Requeue => {
-                let (mut over_limit, mut returned) = (Vec::new(), Vec::new());
-                let vhost = self.vhost();
-                for delivery in messages {
-                    let delivery_limit = queue_of_id(&delivery.id).and_then(|queue| {
-                        vhost.topology.lock().queues.get(queue).and_then(|queue| queue.policy.delivery_limit)
-                    });
-                    let is_over_limit = delivery_limit.is_some_and(|limit| limit <= delivery.attempts);
-                    if is_over_limit { over_limit.push(delivery.id) } else { returned.push(delivery.id) }
-                }
-                self.discard(over_limit, Reason::DeliveryLimit).await?;
-                self.requeue(returned).await?;
+                let others = self.requeue_at_back(messages).await?;
+                self.requeue_within_limit(others).await?;
             }
             Settlement::Reject => {
                 self.discard(messages.map(|delivery| delivery.id).collect(), Reason::Rejected).await?;
@@ -353,6 +346,43 @@ impl AmqpConnection {
         }
         // Flush now, because the next consumer may be this one. During a pause, a later turn does it.
         self.flush_settled_unless_paused().await.map(drop)
+    }
+
+    /// Moves messages to the back of the queues that ask for that, and returns the others. A message also keeps its place if it cannot
+    /// be written again now, as on a full disk.
+    async fn requeue_at_back(&mut self, messages: impl Iterator<Item = Delivery>) -> Result<Vec<Delivery>, End> {
+        let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
+        let version = RabbitmqVersion::of(&broker.server);
+        let mut others = Vec::new();
+        for delivery in messages {
+            let queue = Name::from(queue_of_id(&delivery.id).unwrap_or_default());
+            let policy = vhost.topology.lock().queues.get(&queue).map(|queue| Arc::clone(&queue.policy));
+            if policy.is_some_and(|policy| version.requeues_at_back(&policy)) && !self.writes_wait() {
+                let args = [&b"AMQP"[..], b"RECOVER", &vhost.key(&queue), b"LAST", &delivery.id];
+                if self.background().system.call(&args).await.or_ended()?.is_ok() {
+                    // It may have expired, or may exceed the length limit.
+                    broker.schedule(&vhost, &queue, Instant::now());
+                    continue;
+                }
+            }
+            others.push(delivery);
+        }
+        Ok(others)
+    }
+
+    /// Requeues messages in their old places, and dead-letters those that exceed the delivery limit.
+    async fn requeue_within_limit(&mut self, messages: Vec<Delivery>) -> Result<(), End> {
+        let (mut over_limit, mut returned) = (Vec::new(), Vec::new());
+        let (vhost, version) = (self.vhost(), RabbitmqVersion::of(&self.broker.server));
+        for delivery in messages {
+            let delivery_limit = queue_of_id(&delivery.id).and_then(|queue| {
+                vhost.topology.lock().queues.get(queue).and_then(|queue| version.delivery_limit(&queue.policy))
+            });
+            let is_over_limit = delivery_limit.is_some_and(|limit| limit <= delivery.attempts);
+            if is_over_limit { over_limit.push(delivery.id) } else { returned.push(delivery.id) }
+        }
+        self.discard(over_limit, Reason::DeliveryLimit).await?;
+        self.requeue(returned).await
     }
 
     /// Buffers messages for requeueing, except those that exceed the length limit of their queue.
@@ -501,7 +531,7 @@ impl AmqpConnection {
             consumer.credit.set_unavailable();
         }
         // This counts towards the delivery limit: the message may be what has crashed the client.
-        Box::pin(self.settle(Settlement::Requeue, deliveries.into_iter())).await?;
+        Box::pin(self.requeue_within_limit(deliveries)).await?;
         self.flush_settled().await?;
         for (consumer_number, consumer) in std::mem::take(&mut channel.consumers) {
             self.leave_queue(self.consumer_id(number, consumer_number), &consumer).await?;

@@ -16,6 +16,7 @@ use crate::policy::Policy;
 use crate::publish::{Destination, address, routing_keys};
 use crate::refusal::logged;
 use crate::topology::{Name, Queue};
+use crate::version::RabbitmqVersion;
 use service::executor::{BoxFuture, CallError, ErrorCode, Executor};
 use service::shards::sessions::{Ticket, write_with_receipt};
 use service::socket::End;
@@ -148,9 +149,9 @@ pub async fn split_off_excess(
         let Some(messages) = executor.call(&args).await.ok().and_then(MessageReader::read) else { return Vec::new() };
         unread = &unread[(messages.first.max(1) as usize).min(unread.len())..];
         line.extend(messages.map(|QueuedMessage { id, envelope, body, .. }| {
-            let priority = Properties::decode(envelope.properties).unwrap_or_default().priority.unwrap_or(0);
+            let priority = Properties::decode(envelope.properties).unwrap_or_default().priority;
             let number = parse_id(id).map(|(number, _)| number);
-            (Reverse(priority.min(policy.priority_max)), number, id.to_vec(), body.len())
+            (Reverse(RabbitmqVersion::of(&broker.server).priority(policy, priority)), number, id.to_vec(), body.len())
         }));
     }
     line.sort_unstable();
@@ -347,7 +348,7 @@ impl<'u> DeadLetterRouter<'u> {
         let kept = self.vhost.keep_queues().await;
         let route = self.vhost.topology.lock().route_all(exchange, &routing_keys(key, &properties), &properties);
         let routed = route.iter().flat_map(|route| route.iter()).filter(|one| !is_cycle(&table, &one.queue));
-        let targets: Vec<Destination> = routed.map(|routed| address(routed, &properties, None)).collect();
+        let targets: Vec<Destination> = routed.map(|routed| address(self.broker, routed, &properties, None)).collect();
         let mut bytes = Vec::new();
         properties.encode(&mut bytes);
         let moved = QueuedMessage { envelope: Envelope { exchange, key, properties: &bytes }, ..*message };

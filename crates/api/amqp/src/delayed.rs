@@ -106,7 +106,7 @@ async fn route(
     let kept = vhost.keep_queues().await;
     let route = vhost.topology.lock().route_all(exchange, &keys, &properties).unwrap_or_default();
     let expiration_ms = properties.expiration.and_then(parse_u64);
-    let targets: Vec<Destination> = route.iter().map(|one| address(one, &properties, expiration_ms)).collect();
+    let targets: Vec<Destination> = route.iter().map(|one| address(broker, one, &properties, expiration_ms)).collect();
     properties.encode(&mut bytes);
     let moved = QueuedMessage { envelope: Envelope { properties: &bytes, ..message.envelope }, ..*message };
     let result = move_message(executor, &vhost.key(queue), &moved, &targets, true, None).await;

@@ -15,6 +15,7 @@ use crate::connection::AmqpConnection;
 use crate::message::{MessageReader, QueuedMessage, visible_properties};
 use crate::refusal::Refusal;
 use crate::topology::{BATCH_MESSAGES_SHARED, ConsumerId};
+use crate::version::RabbitmqVersion;
 use service::executor::{Completed, ErrorCode, Started};
 use service::socket::End;
 use std::sync::Arc;
@@ -120,12 +121,14 @@ impl AmqpConnection {
         }
         let (vhost, now) = (self.vhost(), self.broker.server.now());
         let is_session = self.peer.uplink().is_some();
+        let version = RabbitmqVersion::of(&self.broker.server);
         let channel = self.channel(id.channel);
         let consumer = channel.consumers.get_mut(&id.number).expect("it was just found");
         consumer.credit.set_available(now);
         let was_active = consumer.is_active;
         let batch_max = vhost.topology.lock().queues.get_mut(&consumer.queue).map_or(0, |queue| {
             consumer.counts_deliveries = queue.policy.counts_deliveries();
+            consumer.credit.set_alternating(version.has_two_priorities(&queue.policy));
             queue.set_credit(id, true);
             let batch_max = queue.batch_max(id);
             consumer.is_active = queue.policy.has_single_consumer && batch_max != 0;

@@ -82,6 +82,7 @@ mod store;
 mod topics;
 pub mod topology;
 pub mod validation;
+pub mod version;
 pub mod vhosts;
 
 pub use self::broker::Broker;

@@ -13,6 +13,7 @@ use crate::refusal::{MethodError, Refusal};
 use crate::store::{Publication, needs_sync};
 use crate::topology::Name;
 use crate::validation::{no_queue, text};
+use crate::version::RabbitmqVersion;
 use service::executor::{CallError, Executor};
 use service::socket::End;
 use std::sync::Arc;
@@ -79,7 +80,7 @@ pub async fn publish(
     if route.is_empty() {
         return Ok(false);
     }
-    let targets: Vec<Destination> = route.iter().map(|one| address(one, properties, expiration_ms)).collect();
+    let targets: Vec<Destination> = route.iter().map(|one| address(broker, one, properties, expiration_ms)).collect();
     let envelope = Envelope { exchange, key, properties: &bytes };
     envelope.encode(&mut encoded);
     let publication = Publication { envelope, headers: &encoded, body, targets: &targets, receipt: None };
@@ -145,6 +146,7 @@ pub async fn get(
         Arc::clone(&declared.policy)
     };
     let (mut executor, count) = (broker.executor(vhost), count.min(MESSAGES_MAX).to_string());
+    let version = RabbitmqVersion::of(&broker.server);
     let reply = executor
         .call(&[b"AMQP", b"TAKE", b"management", b"0", BYTES_MAX, &vhost.key(queue), count.as_bytes()])
         .await?
@@ -156,7 +158,7 @@ pub async fn get(
     for message in &messages {
         let is_dead = match how {
             Settlement::Ack => false,
-            Settlement::Requeue => policy.delivery_limit.is_some_and(|limit| limit <= message.attempts),
+            Settlement::Requeue => version.delivery_limit(&policy).is_some_and(|limit| limit <= message.attempts),
             Settlement::Reject => true,
         };
         if is_dead { dead.push(message.id.to_vec()) } else { settled.push(message.id) }

@@ -31,8 +31,10 @@ pub struct Policy {
     pub is_at_least_once: Option<bool>,
     /// Priorities above it count as this one.
     pub priority_max: u8,
-    /// A message that is requeued more often is dead-lettered.
+    /// The declared delivery limit. See [`RabbitmqVersion::delivery_limit`](crate::version::RabbitmqVersion::delivery_limit).
     pub delivery_limit: Option<u64>,
+    /// A negative one was declared, which turns the default off.
+    pub has_negative_delivery_limit: bool,
     /// A delivery that stays unacknowledged for this long closes its channel.
     pub consumer_timeout_ms: Option<NonZeroU64>,
     /// Only one consumer gets messages at a time.
@@ -81,6 +83,7 @@ impl Policy {
             dead_letter_key: self.dead_letter_key.or(named_policy.dead_letter_key.filter(|_| !has_exchange)),
             is_at_least_once: self.is_at_least_once.or(named_policy.is_at_least_once),
             delivery_limit: least(self.delivery_limit, named_policy.delivery_limit),
+            has_negative_delivery_limit: self.has_negative_delivery_limit || named_policy.has_negative_delivery_limit,
             consumer_timeout_ms: least(self.consumer_timeout_ms, named_policy.consumer_timeout_ms),
             priority_max: self.priority_max,
             has_single_consumer: self.has_single_consumer,
@@ -135,7 +138,7 @@ impl Policy {
                     ms => policy.expires = Some(Duration::from_millis(ms)),
                 },
                 "x-max-length" => policy.length_max = Some(number()?),
-                "x-delivery-limit" if is_unlimited(&value) => {}
+                "x-delivery-limit" if is_unlimited(&value) => policy.has_negative_delivery_limit = true,
                 // Earlier releases accepted any value, so an invalid one has no effect.
                 "x-consumer-timeout" => policy.consumer_timeout_ms = number().ok().and_then(NonZeroU64::new),
                 "x-delivery-limit" => policy.delivery_limit = Some(number()?),

@@ -19,6 +19,7 @@ use crate::policy::Policy;
 use crate::refusal::{MethodError, Refusal};
 use crate::store::{Publication, needs_sync};
 use crate::topology::{Name, Route, Routed};
+use crate::version::RabbitmqVersion;
 use crate::vhosts::KeptQueues;
 use base::Reader;
 use base::codec::put_bytes;
@@ -51,7 +52,12 @@ pub struct Destination {
 }
 
 /// Computes the options with which a message is added to a queue.
-pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Option<u64>) -> Destination {
+pub fn address(
+    broker: &Broker,
+    routed: &Routed,
+    properties: &Properties<'_>,
+    expiration_ms: Option<u64>,
+) -> Destination {
     // A quorum queue treats every message as persistent.
     let is_persistent = routed.is_durable && (properties.delivery_mode == Some(PERSISTENT) || routed.policy.is_quorum);
     if let Some(delay_ms) = routed.delay_ms {
@@ -60,7 +66,7 @@ pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Opti
         return Destination { routed: routed.clone(), terms, ttl, is_persistent };
     }
     let policy = &routed.policy;
-    let priority = properties.priority.unwrap_or(0).min(policy.priority_max);
+    let priority = RabbitmqVersion::of(&broker.server).priority(policy, properties.priority);
     let ttl_ms = policy.ttl_ms.into_iter().chain(expiration_ms).min();
     // What removes the expired message, in the notation of AMQP PUBLISH.
     let expiry = match ttl_ms {
@@ -347,7 +353,8 @@ impl AmqpConnection {
         };
         let mut envelope = Vec::with_capacity(exchange.len() + key.len() + bytes.len() + 4);
         Envelope { exchange, key, properties: bytes }.encode(&mut envelope);
-        let targets: Vec<Destination> = route.iter().map(|one| address(one, &properties, expiration_ms)).collect();
+        let targets: Vec<Destination> =
+            route.iter().map(|one| address(&self.broker, one, &properties, expiration_ms)).collect();
         if self.channel(number).transaction.is_some() {
             self.add_to_transaction(number, message, &envelope, targets)?;
             return Ok(PublishResult::Accepted);

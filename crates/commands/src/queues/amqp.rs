@@ -12,6 +12,7 @@
 //!
 //! Deliberately not here: exchanges, frames, and what a connection remembers (`api/amqp/src`).
 
+use super::amqp_leases;
 use super::finish::complete;
 use super::take::leasable_count;
 use super::topology;
@@ -37,10 +38,6 @@ use values::queue::{
 
 /// Jobs that one TAKE gives out at most.
 const TAKEN_MAX: usize = 1000;
-/// Jobs that RECOVER requeues with one effect.
-const RECOVERED_BATCH_MAX: usize = 10_000;
-/// About the memory for an ID in a reply, and for the broker's copies of it.
-const LISTED_ID_BYTES: usize = 256;
 /// Once the messages of a reply to CUT or READ have this many bytes, the others are left for the next call.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// Messages behind the first one at which CUT looks for one that expires earlier.
@@ -151,7 +148,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             complexity: "O(N) for a queue with N messages",
             summary: "Returns the ID, the number of deliveries and the consumer of each unacknowledged message.",
             syntax: "queue",
-            handler: leases,
+            handler: amqp_leases::leases,
             ..SUBCOMMAND
         },
         Spec {
@@ -183,9 +180,9 @@ pub static COMMANDS: &[Spec] = &[Spec {
             arity: Arity::AtLeast(3),
             keys: Keys::Range { first: 2, last: 2, step: 1 },
             complexity: "O(N) for a queue with N messages",
-            summary: "Requeues the messages of closed connections; returns their number. With a delivery limit, it skips the messages over it and returns their IDs. UNSENT requeues the given messages without counting their last delivery.",
-            syntax: "queue [delivery-limit | UNSENT id [id ...]]",
-            handler: recover,
+            summary: "Requeues the messages of closed connections; returns their number. With a delivery limit, it skips the messages over it and returns their IDs. UNSENT requeues the given messages without counting their last delivery. LAST requeues one behind all others, with a new ID.",
+            syntax: "queue [delivery-limit | UNSENT id [id ...] | LAST id]",
+            handler: amqp_leases::recover,
             ..SUBCOMMAND
         },
         Spec {
@@ -353,10 +350,10 @@ impl Addition<'_> {
     }
 }
 
-const TOO_MANY: Error = Error::at(Limit::Size, "ERR a transaction may add at most 65536 jobs");
+pub(super) const TOO_MANY: Error = Error::at(Limit::Size, "ERR a transaction may add at most 65536 jobs");
 
 /// At most what a record has for each job beside its names and bytes.
-const JOB_BYTES: usize = 128;
+pub(super) const JOB_BYTES: usize = 128;
 
 /// The bodies that are stored once for all their queues, by the index of their message. `None` is not stored yet.
 type SharedBodies = BTreeMap<usize, Option<SharedBodyId>>;
@@ -546,7 +543,10 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
     let count_max = shared.map_or(count_max, |shared| count_max.min(shared.get().max(1) as usize));
     let (mut taken, mut bytes, mut expired_count) = (Vec::new(), 0, 0);
     let (mut expires_last, mut is_next_earlier) = (None, false);
-    for job in queue.waiting_jobs().filter_map(|number| queue.job(number)) {
+    let is_alternating = credit.as_ref().is_some_and(|credit| credit.is_alternating());
+    let strict = (!is_alternating).then(|| queue.waiting_jobs()).into_iter().flatten();
+    let waiting = strict.chain(is_alternating.then(|| queue.alternating_jobs()).into_iter().flatten());
+    for job in waiting.filter_map(|number| queue.job(number)) {
         if expired_count == EXPIRED_MAX {
             break;
         }
@@ -635,7 +635,7 @@ fn write_messages(call: &mut Call<'_>, key: &[u8], first: i64, numbers: &[JobNum
 }
 
 /// Parses the arguments from `first` on as ids of jobs in the queue `key`.
-fn job_numbers(call: &Call<'_>, key: &[u8], first: usize) -> Result<Vec<JobNumber>, Error> {
+pub(super) fn job_numbers(call: &Call<'_>, key: &[u8], first: usize) -> Result<Vec<JobNumber>, Error> {
     let id = |at| parse_id(call.arg(at)).filter(|(_, queue)| *queue == key).ok_or(super::BAD_ID);
     (first..call.arg_count()).map(|at| Ok(id(at)?.0)).collect()
 }
@@ -782,99 +782,6 @@ fn cut(call: &mut Call<'_>) -> Result<Flow, Error> {
     write_messages(call, key, next, &numbers)?;
     if !taken.is_empty() {
         call.tx.queue_lease(key, false, b"", None, &taken);
-    }
-    Ok(Flow::Done)
-}
-
-fn leases(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let key = call.arg(2);
-    let queue = match call.tx.queue(key) {
-        Err(Stop::WrongType) => None,
-        queue => queue?,
-    };
-    // Leased jobs are usually the first ones, so the scan ends early.
-    let leased = queue.into_iter().flat_map(|queue| {
-        queue.jobs(None).filter(|job| matches!(job.state, JobState::Leased(_))).take(queue.leased_count())
-    });
-    let (start, mut count) = (call.reply.mark(), 0);
-    for job in leased.filter(|job| job.state == JobState::Leased(None)) {
-        count += 3;
-        call.reply.bulk(&job.number.id(key));
-        call.reply.integer(job.attempts() as i64);
-        call.reply.bulk(job.record.map(|record| &*record.worker).unwrap_or_default());
-    }
-    call.reply.array_since(start, count);
-    Ok(Flow::Done)
-}
-
-/// Undoes the leases of messages that have not reached their consumer.
-fn recover_unsent(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let key = call.arg(2);
-    let numbers: BTreeSet<JobNumber> = job_numbers(call, key, 4)?.into_iter().collect();
-    let queue = call.tx.queue(key)?;
-    let jobs = numbers.into_iter().filter_map(|number| queue?.job(number));
-    let mut moved: Vec<Moved<'_>> = Vec::new();
-    for job in jobs.filter(|job| job.state == JobState::Leased(None)) {
-        let failure = Failure { attempts: job.attempts().saturating_sub(1), nacks: job.nacks(), error: b"" };
-        moved.push((job.number, JobState::Waiting, failure));
-    }
-    if !moved.is_empty() {
-        call.tx.queue_move(key, &moved);
-    }
-    call.reply.count(moved.len());
-    Ok(Flow::Done)
-}
-
-/// The jobs that AMQP consumers have, in the order of [`Queue::jobs`]. A key of another type has none.
-fn consumer_leases<'c>(
-    call: &'c mut Call<'_>,
-    key: &[u8],
-    after: Option<(u8, JobNumber)>,
-) -> Result<impl Iterator<Item = Job<'c>>, Error> {
-    let queue = match call.tx.queue(key) {
-        Err(Stop::WrongType) => None,
-        queue => queue?,
-    };
-    Ok(queue.into_iter().flat_map(move |queue| queue.jobs(after)).filter(|job| job.state == JobState::Leased(None)))
-}
-
-fn recover(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let key = call.arg(2);
-    let delivery_limit = match call.arg_count() {
-        3 => None,
-        4 => Some(call.count_of(3, "delivery-limit")?),
-        _ if call.is_word(3, "UNSENT") => return recover_unsent(call),
-        _ => return Err(Error::Syntax),
-    };
-    let is_over_limit = |job: &Job<'_>| delivery_limit.is_some_and(|limit| limit < job.attempts());
-    let mut over_limit = Vec::new();
-    if delivery_limit.is_some() {
-        over_limit.extend(consumer_leases(call, key, None)?.filter(is_over_limit).map(|job| job.number));
-        call.ensure_memory(over_limit.len() * LISTED_ID_BYTES)?;
-    }
-    // In batches, because the leases may have most of the memory, and every start of the server runs this.
-    let mut after = None;
-    let mut moved_count = 0;
-    loop {
-        let mut moved: Vec<Moved<'_>> = Vec::new();
-        for job in consumer_leases(call, key, after)?.filter(|job| !is_over_limit(job)).take(RECOVERED_BATCH_MAX) {
-            let failure = Failure { attempts: job.attempts(), nacks: job.nacks(), error: b"" };
-            moved.push((job.number, JobState::Waiting, failure));
-            after = Some((job.priority, job.number));
-        }
-        if moved.is_empty() {
-            break;
-        }
-        call.tx.queue_move(key, &moved);
-        moved_count += moved.len();
-    }
-    if delivery_limit.is_some() {
-        call.reply.array(over_limit.len());
-        for number in over_limit {
-            call.reply.bulk(&number.id(key));
-        }
-    } else {
-        call.reply.count(moved_count);
     }
     Ok(Flow::Done)
 }

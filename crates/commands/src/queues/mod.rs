@@ -12,6 +12,7 @@
 //! | `hustmq.rs`    | HUSTMQ, for clients of hustmq                             |
 //! | `gearman.rs`   | GEARMAN, for clients and workers of gearman               |
 //! | `amqp.rs`      | AMQP, for clients of AMQP 0-9-1                           |
+//! | `amqp_leases.rs` | AMQP LEASES and RECOVER                                 |
 //! | `topology.rs`  | AMQP's declarations, and the protection of its queues      |
 //!
 //! Source: Disque's README for names, arguments and replies. Different on purpose: jobs have no time to live unless asked
@@ -19,6 +20,7 @@
 
 pub(crate) mod add;
 pub(crate) mod amqp;
+mod amqp_leases;
 pub(crate) mod finish;
 pub(crate) mod gearman;
 pub(crate) mod hustmq;

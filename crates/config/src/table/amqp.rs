@@ -20,6 +20,15 @@ pub(super) const SETTINGS: &[Setting] = &[
         ..CLUSTER
     },
     Setting {
+        name: "amqp-rabbitmq-version",
+        kind: Kind::Integer { min: 3, max: 4 },
+        default: "3",
+        reload: Shared,
+        group: Network,
+        summary: "With 4, quorum queues have a default delivery limit of 20 and two priorities, and requeue at the back without a limit, as in RabbitMQ 4",
+        ..CLUSTER
+    },
+    Setting {
         name: "amqp-strict-permissions",
         kind: Kind::Flag,
         default: "no",

@@ -145,6 +145,8 @@ codes! {
         "Larder has the documents, but no `FT` commands. Before you promote it, move the applications that search.";
     QueuePaused, "queue-paused", Notice,
         "Jobs are not delivered until you resume the queue.";
+    QueueBlocked, "queue-blocked", Notice,
+        "Give the queue a `delivery-limit`. For quorum queues, set `amqp-rabbitmq-version 4`.";
     UpgradeAllowance, "upgrade-allowance", Notice,
         "Raise the limit to the size of the data, or delete data. Any change of the limit ends the allowance at once.";
     NothingToEvict, "nothing-to-evict", Notice,

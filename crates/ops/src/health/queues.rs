@@ -1,4 +1,4 @@
-//! Finds queues that are stuck, paused or have dead jobs.
+//! Finds queues that are stuck, blocked, paused or have dead jobs.
 //!
 //! The walk uses the index of queues, so its cost does not depend on the number of other keys. Every replica watches its queues,
 //! so that a failover does not restart the waiting time, but only the leader reports them.
@@ -19,7 +19,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use values::queue::Queue;
+use values::queue::{Job, Queue};
 
 /// Queues that a node reports for each code: those with the most jobs.
 const REPORTED_MAX: usize = 1000;
@@ -37,7 +37,9 @@ const LOCK_TIME_MAX: Duration = Duration::from_millis(200);
 const LEASED_FACTOR: u64 = 10;
 /// The bit of `Settings::paused` that stops deliveries.
 const PAUSED_OUT: u64 = 2;
-const CODES: [Code; 3] = [Code::QueueStuck, Code::JobsDead, Code::QueuePaused];
+/// An AMQP message that has been delivered more often blocks its queue. RabbitMQ 4 would have removed it from a quorum queue.
+const DELIVERIES_MAX: u64 = 21;
+const CODES: [Code; 4] = [Code::QueueStuck, Code::JobsDead, Code::QueuePaused, Code::QueueBlocked];
 
 /// For each queue with waiting jobs: the sum of its deliveries and acknowledgements, and since when it has had that value.
 type Waiting = HashMap<(DbId, Vec<u8>), (u64, Instant)>;
@@ -117,6 +119,9 @@ impl Walk<'_> {
         if queue.settings().paused & PAUSED_OUT != 0 {
             return self.add(Code::QueuePaused, db, name, queue.len());
         }
+        if is_blocked(queue) {
+            self.add(Code::QueueBlocked, db, name, queue.len());
+        }
         let (key, progress) =
             ((db, name.to_vec()), queue.counters().delivered.wrapping_add(queue.counters().acknowledged));
         let unchanged = self.earlier.get(&key).filter(|(earlier, _)| *earlier == progress);
@@ -134,6 +139,13 @@ impl Walk<'_> {
         let name = (name.len() <= NAME_BYTES_MAX).then(|| name.to_vec());
         self.problems.push(QueueProblem { code, db, name, job_count: job_count as u64 });
     }
+}
+
+/// Whether the first job is an AMQP message that keeps returning, while the next one has never been delivered.
+fn is_blocked(queue: &Queue) -> bool {
+    let mut jobs = queue.jobs(None);
+    let keeps_returning = |job: Job<'_>| job.options.headers.is_some() && DELIVERIES_MAX < job.attempts();
+    jobs.next().is_some_and(keeps_returning) && jobs.next().is_some_and(|job| job.attempts() == 0)
 }
 
 /// Returns at most one finding for each code. It neither names nor counts the queues that the user may not see.
@@ -167,6 +179,7 @@ fn summary(code: Code, problems: &[&QueueProblem]) -> String {
     let state = match code {
         Code::JobsDead => format!("{has} {}", counted(job_count, "dead job")),
         Code::QueuePaused => format!("{is} paused with {}", counted(job_count, "waiting job")),
+        Code::QueueBlocked => format!("{is} blocked by a message that is requeued again and again"),
         _ => format!("{is} stuck with {}", counted(job_count, "waiting job")),
     };
     let names: Vec<String> = problems.iter().take(NAMED_MAX).map(|problem| label(problem)).collect();

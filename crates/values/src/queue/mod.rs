@@ -318,22 +318,41 @@ impl Queue {
 
     /// The waiting jobs, in delivery order.
     pub fn waiting_jobs(&self) -> impl Iterator<Item = JobNumber> {
+        self.priorities().flat_map(|priority| self.waiting_of(priority))
+    }
+
+    /// As [`Queue::waiting_jobs`], but in every third delivery, a job of priority 0 goes first if it is the older one. So
+    /// urgent jobs cannot starve the others.
+    pub fn alternating_jobs(&self) -> impl Iterator<Item = JobNumber> {
+        let urgent = self.priorities().filter(|priority| *priority != 0).flat_map(|priority| self.waiting_of(priority));
+        let mut urgent = urgent.peekable();
+        let mut normal = self.waiting_of(0).peekable();
+        (self.counters.delivered % 3..).map_while(move |turn| match (urgent.peek(), normal.peek()) {
+            (Some(one), Some(other)) if turn % 3 == 2 && other < one => normal.next(),
+            _ => urgent.next().or_else(|| normal.next()),
+        })
+    }
+
+    /// The priorities that may have waiting jobs, descending.
+    fn priorities(&self) -> impl Iterator<Item = u8> {
         // Requeued jobs may have an effective priority for which there is no lane.
         let highest = self.lanes.last_key_value().map(|(priority, _)| *priority);
         let highest = highest.max(self.requeued.last().map(|(line, _)| *line));
-        let priorities = std::iter::successors(highest, |priority| {
+        std::iter::successors(highest, |priority| {
             let lane = self.lanes.range(..*priority).next_back().map(|(priority, _)| *priority);
             lane.max(self.requeued.range(..(*priority, JobNumber(0))).next_back().map(|(line, _)| *line))
-        });
-        priorities.flat_map(|priority| {
-            let requeued = self.requeued.range((priority, JobNumber(0))..=(priority, JobNumber(u64::MAX)));
-            let untouched = self.lanes.get(&priority).into_iter().flat_map(Lane::untouched);
-            let (mut requeued, mut untouched) = (requeued.map(|(_, number)| *number).peekable(), untouched.peekable());
-            std::iter::from_fn(move || match (requeued.peek(), untouched.peek()) {
-                (Some(one), Some(other)) if one < other => requeued.next(),
-                (Some(_), None) => requeued.next(),
-                _ => untouched.next(),
-            })
+        })
+    }
+
+    /// The waiting jobs with this effective priority, by number.
+    fn waiting_of(&self, priority: u8) -> impl Iterator<Item = JobNumber> {
+        let requeued = self.requeued.range((priority, JobNumber(0))..=(priority, JobNumber(u64::MAX)));
+        let untouched = self.lanes.get(&priority).into_iter().flat_map(Lane::untouched);
+        let (mut requeued, mut untouched) = (requeued.map(|(_, number)| *number).peekable(), untouched.peekable());
+        std::iter::from_fn(move || match (requeued.peek(), untouched.peek()) {
+            (Some(one), Some(other)) if one < other => requeued.next(),
+            (Some(_), None) => requeued.next(),
+            _ => untouched.next(),
         })
     }
 

@@ -16,6 +16,7 @@ use crate::changes;
 use crate::dead_letters::{self, IDS_MAX, RETRY, Reason};
 use crate::refusal::logged;
 use crate::topology::{Name, Queue};
+use crate::version::RabbitmqVersion;
 use parking_lot::Mutex;
 use service::executor::{CallError, Executor};
 use service::protocol::LeaderEpoch;
@@ -169,7 +170,8 @@ async fn requeue(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, leases: Leas
     let Some(policy) = vhost.topology.lock().queues.get(queue).map(|queue| Arc::clone(&queue.policy)) else {
         return Ok(());
     };
-    let is_over_limit = |id: &Vec<u8>| policy.delivery_limit.is_some_and(|limit| limit < leases[id]);
+    let delivery_limit = RabbitmqVersion::of(&broker.server).delivery_limit(&policy);
+    let is_over_limit = |id: &Vec<u8>| delivery_limit.is_some_and(|limit| limit < leases[id]);
     let (over_limit, mut returned): (Vec<_>, Vec<_>) = leases.keys().cloned().partition(is_over_limit);
     returned.extend_from_slice(
         dead_letters::discard(broker, vhost, queue, &policy, &over_limit, Reason::DeliveryLimit).await?,

@@ -506,7 +506,8 @@ async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> R
             "message_stats": rates::message_stats(Some(&queue)),
         });
         if queue.policy.counts_deliveries() {
-            described["delivery_limit"] = queue.policy.delivery_limit.map_or_else(|| "unlimited".into(), Json::from);
+            let limit = api_amqp::version::RabbitmqVersion::of(ctx.executor.server()).delivery_limit(&queue.policy);
+            described["delivery_limit"] = limit.map_or_else(|| "unlimited".into(), Json::from);
         }
         all.push(described);
     }

@@ -15,6 +15,7 @@ use crate::rabbitmq::{Answer, Context};
 use api_amqp::changes;
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::Binding;
+use api_amqp::version::RabbitmqVersion;
 use api_amqp::vhosts::Vhost;
 use base::DbId;
 use config::redact::UserData;
@@ -23,6 +24,8 @@ use service::executor::root;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+const VERSION_NOTICE: &str = "the file is from RabbitMQ 4; set `amqp-rabbitmq-version 4`, or quorum queues have no default delivery limit and no priorities";
 
 /// Counts an item, or lists it if it was refused.
 fn record(
@@ -118,6 +121,11 @@ pub async fn import(ctx: &mut Context<'_>, only: Option<&str>) -> Result<Changed
     let stored = if target.is_none() { users::import(ctx, &file, &hosts, &mut report).await? } else { Json::Null };
     log_skipped(&report);
     let mut answer = json!({"imported": report.imported, "skipped": report.skipped, "users": stored});
+    let is_of_version_4 = file["rabbitmq_version"].as_str().is_some_and(|version| version.starts_with("4."));
+    if is_of_version_4 && RabbitmqVersion::of(ctx.broker.server()) == RabbitmqVersion::Three {
+        tracing::warn!("definitions: {VERSION_NOTICE}");
+        answer["notice"] = VERSION_NOTICE.into();
+    }
     if !is_main && target.is_none() {
         answer["refused"] = json!(hosts.refused);
     }
