@@ -42,12 +42,35 @@ admin policy remove root own; admin policy list root
 admin info root; quota set root/other --size 1mi; quota info root/other; quota set root/absent --size 1mi; quota clear root/other
 quota info root/other; cp file root/box/a; cp file root/box/a; rm --force --purge root/box/a; ls --versions root/box
 """
+# `svc` has the service account.
+SERVICE_ACCOUNT_STEPS = """
+mb root/box root/other; cp file root/box/a; cp file root/other/a; admin user add root app app-secret
+admin policy attach root readonly --user app; admin user svcacct info root svc; admin user svcacct list root app
+admin user svcacct add root app --access-key svc --secret-key svc-secret --name first --description text
+admin user svcacct add root app --access-key svc --secret-key svc-secret; admin user svcacct info root svc
+admin user svcacct add root nobody --access-key other --secret-key svc-secret; admin user add root svc svc-secret
+admin user svcacct add root app --access-key app --secret-key svc-secret; admin user svcacct add root app --access-key $KEY
+admin user svcacct list root app; cat svc/box/a; cat svc/other/a; cp file svc/box/b; admin user list svc
+admin user svcacct disable root svc; cat svc/box/a; admin user svcacct info root svc; admin user svcacct enable root svc; cat svc/box/a
+admin user svcacct edit root svc --policy key.json; admin user svcacct info root svc; cat svc/box/a; cat svc/other/a; cp file svc/box/b
+admin user disable root app; cat svc/box/a; admin user enable root app; admin user svcacct edit app svc --name mine
+admin user svcacct edit root svc --secret-key new-secret; cat svc/box/a; admin user svcacct rm root svc; admin user svcacct rm root svc
+admin accesskey create app --access-key svc --secret-key svc-secret --expiry-duration 24h; cat svc/box/a; admin accesskey list app
+admin accesskey list root; admin accesskey list root app; admin accesskey list root --users-only; admin accesskey list root --svcacc-only
+admin accesskey disable root svc; cat svc/box/a; admin accesskey enable root svc; admin accesskey edit root svc --name second
+admin user svcacct add app $KEY --access-key other --secret-key svc-secret; admin accesskey remove app svc; cat svc/box/a
+admin accesskey create root --access-key svc --secret-key svc-secret --policy key.json; admin user svcacct info root svc
+ls svc; cp file svc/box/b; cat svc/other/a; admin user list svc; admin user svcacct rm app svc; admin user svcacct rm root svc
+admin user svcacct add root app --access-key svc --secret-key svc-secret; admin user remove root app; cat svc/box/a
+admin user svcacct info root svc
+"""
 # What differs from one run to the next, or depends on the server.
 KEPT_MEMBERS = ["status", "accessKey", "policyName", "userStatus", "policy", "key", "userMappings", "policyMappings", "quota"]
+KEPT_MEMBERS += ["parentUser", "accountStatus", "impliedPolicy", "name", "description", "user"]
 
 
 def environment(home, port):
-    logins = {"root": f"{KEY}:{SECRET}", "larder": f"{KEY}:{SECRET}", "app": "app:app-secret"}
+    logins = {"root": f"{KEY}:{SECRET}", "larder": f"{KEY}:{SECRET}", "app": "app:app-secret", "svc": "svc:svc-secret"}
     hosts = {f"MC_HOST_{alias}": f"http://{login}@127.0.0.1:{port}" for alias, login in logins.items()}
     return {"PATH": os.environ["PATH"], "HOME": str(home), "MC_UPDATE": "off", "KEY": KEY} | hosts
 
@@ -57,16 +80,24 @@ def run(home, port, script):
     return subprocess.run(["sh", "-ec", script], check=False, **options)
 
 
-def transcript(home, port):
+def in_order(value):
+    """Sorts the lists of a JSON value. MinIO keeps the actions and resources of a policy in sets."""
+    if isinstance(value, dict):
+        return {name: in_order(member) for name, member in sorted(value.items())}
+    return sorted(map(in_order, value), key=str) if isinstance(value, list) else value
+
+
+def transcript(home, port, steps):
     home.mkdir()
     (home / "file").write_text("text\n")
     (home / "large").write_bytes(bytes(70 << 20))
     (home / "own.json").write_text(policy(statement("Allow", "*", "*", "box/*")))
+    (home / "key.json").write_text(policy({"Effect": "Allow", "Action": ["s3:*"], "Resource": ["arn:aws:s3:::box/*"]}))
     found = []
-    for step in re.split(r"; |\n", STEPS.strip()):
+    for step in re.split(r"; |\n", steps.strip()):
         done = run(home, port, f"mc --json {step}")
         lines = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{") and not done.returncode]
-        lines = [line | line.get("result", {}) for line in lines]
+        lines = [in_order(line | line.get("result", {})) for line in lines]
         found.append((step, done.returncode, sorted(str([line.get(name) for name in KEPT_MEMBERS]) for line in lines)))
     return found
 
@@ -84,12 +115,20 @@ def minio(home):
             process.kill()
 
 
-def test_each_step_ends_as_it_does_with_minio(start_server, tmp_path):
+@pytest.mark.parametrize("steps", [STEPS, SERVICE_ACCOUNT_STEPS], ids=["users", "service-accounts"])
+def test_each_step_ends_as_it_does_with_minio(start_server, tmp_path, steps):
     with minio(tmp_path) as port:
-        expected = transcript(tmp_path / "expected", port)
+        expected = transcript(tmp_path / "expected", port, steps)
     assert {status for _, status, _ in expected} == {0, 1}
-    found = transcript(tmp_path / "found", start_server(kind=RootKeyServer).s3_port)
+    found = transcript(tmp_path / "found", start_server(kind=RootKeyServer).s3_port, steps)
     assert [(one, other) for one, other in zip(found, expected, strict=True) if one != other] == []
+
+
+def test_mc_shows_a_service_account_as_text(start_server):
+    server = start_server(kind=RootKeyServer)
+    script = "mc admin accesskey create root --access-key svc; mc admin user svcacct list root $KEY; mc admin accesskey info root svc"
+    done = run(server.home, server.s3_port, script)
+    assert re.search(rf"svc +\| no-expiry.*Parent User: {KEY}", done.stdout, re.DOTALL), done
 
 
 def test_mc_shows_the_sizes(start_server):
@@ -135,7 +174,7 @@ def test_a_list_of_users_can_have_several_fragments(start_server):
 @pytest.mark.elections
 def test_the_user_of_the_manual_works_on_every_node_and_after_a_failover(start_cluster, tmp_path):
     cluster = start_cluster("--s3-root-user", KEY, "--s3-root-password", SECRET, "--s3-buckets", "uploads", s3=True)
-    [script] = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/s3-users.md").read_text(), re.DOTALL)
+    script = "".join(re.findall(r"```sh\n(.*?)```", (ROOT / "docs/s3-users.md").read_text(), re.DOTALL))
     done = run(tmp_path, cluster.follower().s3_port, script)
     assert done.returncode == 0, done.stderr
 
@@ -144,6 +183,8 @@ def test_the_user_of_the_manual_works_on_every_node_and_after_a_failover(start_c
 
     for node in cluster.nodes:
         assert [write(node, "uploads"), write(node, "other")] == [None, "AccessDenied"]
+        reader = s3_client(node.s3_port, "thumbnails", "another-secret")
+        assert [error_of(call, Bucket="uploads", Key="a") for call in (reader.get_object, reader.put_object)] == [None, "AccessDenied"]
     leader = cluster.leader()
     leader.kill()
     first, second = (node for node in cluster.nodes if node is not leader)

@@ -220,11 +220,12 @@ def test_new_rows_wait_for_the_upgrade_of_a_cluster(start_cluster):
     first = start_pending_cluster(start_cluster, 2).nodes[0]
     commands = [("USERPOLICY", "SET", "app", policy()), ("ACCESSKEY", "ADD", "default", "a.b", SECRET)]
     commands += [("USERPOLICY", "SET", "home", policy(allow("GetObject", "box/${aws:userid}")))]
+    commands += [("ACCESSKEY", "ADD", "default", "off", SECRET, "STATUS", "off")]
     for command in commands:
         wait_until(lambda command=command: "cluster upgrade" in str(first.try_call(*command)))
     upgrade(first)
     for command in commands:
-        wait_until(lambda command=command: first.try_call(*command) in (b"OK", [b"a.b", SECRET.encode()]))
+        wait_until(lambda command=command: first.try_call(*command) in (b"OK", [command[3].encode(), SECRET.encode()]))
 
 
 def test_head_bucket_needs_its_own_action_or_the_listing(server):
@@ -296,3 +297,78 @@ def test_a_policy_tests_the_referer(server, condition, expected):
     assert [send_signed(server, "GET", f"/{bucket}/a", headers=page, key=key).status for page in pages] == expected
     server.client().put_bucket_policy(Bucket=bucket, Policy=policy(rule))
     assert [send(server, "GET", f"/{bucket}/a", headers=page).status for page in pages] == expected
+
+
+def key_with(server, user, *statements, options=()):
+    """Returns the ID of a new access key whose policy has these statements."""
+    key = f"key{next(numbers)}"
+    options = (*options, "POLICY", policy(*statements)) if statements else options
+    assert server.call("ACCESSKEY", "ADD", user, key, SECRET, *options) == [key.encode(), SECRET.encode()]
+    return key
+
+
+def test_the_policy_of_a_key_only_narrows_its_user(server):
+    by_policy, by_rules = user_with(server, "readonly", "writeonly")[0], user_with(server, rules="+@blob ~box/*")[0]
+    for user, statements, expected in [
+        (by_policy, [], "get put"),
+        (by_policy, [allow("*", "*")], "get put"),
+        (by_policy, [allow("GetObject ListBucket", "box/*")], "get"),
+        (by_policy, [allow("*", "*"), deny("GetObject", "box/a")], "put"),
+        (by_policy, [allow("*", "other/*")], ""),
+        (by_rules, [allow("GetObject ListBucket", "box/*")], "get list"),
+        ("root key", [allow("GetObject ListBucket", "box/*")], "get list"),
+        ("root key", [], "get put delete list create configure"),
+    ]:
+        assert abilities(server.client(key_with(server, user, *statements))) == expected, (user, statements)
+    s3 = server.client(key_with(server, "root key", allow("GetObject PutObject ListBucket", "box/*")))
+    assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["box"]
+    server.client().put_object(Bucket="other", Key="hidden")
+    assert [error_of(s3.copy_object, Bucket="box", Key="copy", CopySource=name) for name in ("box/a", "other/hidden")] == [None, DENIED]
+
+
+def test_a_key_keeps_its_options_with_a_new_secret_and_after_a_crash(start_server):
+    server = start_server("--s3-buckets box", kind=RootKeyServer)
+    user = user_with(server, "readwrite")[0]
+    key = key_with(server, user, allow("ListBucket", "box"), options=("NAME", "lister"))
+    server.call("ACCESSKEY", "ADD", user, key, "another-secret", "REPLACE")
+    server.kill()
+    server.start()
+    s3 = server.client(key, "another-secret")
+    assert abilities(s3) == "list"
+    assert server.call("ACCESSKEY", "GET", key)[2:5] == [b"name", b"lister", b"policy"]
+    refused = "InvalidAccessKeyId"
+    for option, expected in (("STATUS off", refused), ("STATUS on", None), ("EXPIRES 1", refused), (f"EXPIRES {1 << 50}", None)):
+        server.call("ACCESSKEY", "ADD", user, key, "", "UPDATE", *option.split())
+        assert error_of(s3.list_objects_v2, Bucket="box") == expected, option
+    for wrong in (["STATUS", "no"], ["EXPIRES", "soon"], ["POLICY", "{"], ["NAME", "a" * 257], ["COLOR", "red"], ["NAME"]):
+        assert isinstance(server.call("ACCESSKEY", "ADD", user, key, "", "UPDATE", *wrong), Refused), wrong
+    for owner, name in ((user, "absent"), ("default", key)):
+        assert "no access key" in str(server.call("ACCESSKEY", "ADD", owner, name, SECRET, "UPDATE"))
+
+
+def test_a_user_manages_only_its_own_keys_and_not_with_a_limited_key(server):
+    user, manager = user_with(server, "readwrite")[0], user_with(server, "consoleAdmin")[0]
+    forbidden = user_with(server, {"Effect": "Deny", "Action": "admin:RemoveServiceAccount"})[0]
+    for signer, owner, expected in [
+        (user, user, 204),
+        (key_with(server, user), user, 204),
+        (manager, user, 204),
+        (KEY, "root key", 204),
+        (user, manager, 403),
+        (forbidden, forbidden, 403),
+        (key_with(server, user, allow("*", "*")), user, 403),
+        (key_with(server, user, options=("EXPIRES", 1 << 50)), user, 403),
+        (key_with(server, manager, allow("*", "*")), user, 403),
+        (key_with(server, "root key", allow("*", "*")), "root key", 403),
+        (manager, "root key", 403),
+        (KEY, "default", 403),
+    ]:
+        key = key_with(server, owner)
+        reply = send_signed(server, "DELETE", f"/minio/admin/v3/delete-service-account?accessKey={key}", key=signer)
+        assert (reply.status, server.call("ACCESSKEY", "GET", key) is None) == (expected, expected == 204), (signer, owner)
+    assert admin(server, "POST", f"update-service-account?accessKey={key_with(server, user)}", key=user) == DENIED
+    assert admin(server, "DELETE", f"delete-service-account?accessKey={user}") == "XMinioInvalidIAMCredentials"
+    server.call("ACL", "SETUSER", "issuer", "on", ">password", "+accesskey")
+    with server.connect() as client:
+        client.call("AUTH", "issuer", "password")
+        assert "no such user" in str(client.call("ACCESSKEY", "ADD", "root key"))

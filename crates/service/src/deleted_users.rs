@@ -22,7 +22,7 @@ use base::number::parse_i64;
 use base::{DbId, TimeMs};
 use config::redact::UserData;
 use config::replace_file;
-use engine::acl::{Cause, Users};
+use engine::acl::{Cause, ROOT_KEY_USER, Users};
 use engine::host::UsersChange;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -149,7 +149,7 @@ async fn warn_of_suspended_keys(server: Arc<Server>) {
     for key in keys.elements() {
         let [id, user, created] = key.elements() else { continue };
         let (id, user) = (id.to_bytes(), user.to_bytes());
-        let problem = if users.find(&user).is_none() {
+        let problem = if users.find(&user).is_none() && user != ROOT_KEY_USER.as_bytes() {
             "its user does not exist; restore the user"
         } else if users.deletions().is_of_earlier_user(&user, TimeMs(created.integer())) {
             "it belongs to an earlier user with this name; list that user in the configuration again"

@@ -19,9 +19,10 @@ use crate::api::{Api, bad_request};
 use crate::versions::{Target, is_absence};
 use crate::{root_key, test_keys};
 use base::TimeMs;
+use commands::blobs::KeyOptions;
 use commands::blobs::policy::{Decision, implied_subcommands};
 use engine::Session;
-use engine::acl::Account;
+use engine::acl::{Account, ROOT_KEY_USER};
 use hyper::header::{HeaderMap, REFERER};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
@@ -42,6 +43,10 @@ pub struct Requester {
     has_test_key: bool,
     /// Why it does not get the permissions of the default user.
     restriction: Option<String>,
+    /// The policy of its access key, which narrows the permissions of the user.
+    key_policy: Option<Arc<[u8]>>,
+    /// Its access key has an expiry time.
+    key_expires: bool,
 }
 
 impl Requester {
@@ -58,6 +63,16 @@ impl Requester {
     /// Its user, if it has one.
     pub fn account(&self) -> Option<&Arc<Account>> {
         self.account.as_ref()
+    }
+
+    /// The policy of its access key, if that has one.
+    pub fn key_policy(&self) -> Option<&Arc<[u8]>> {
+        self.key_policy.as_ref()
+    }
+
+    /// Whether its access key has a policy or an expiry time, which it could evade with another key of its user.
+    pub fn has_limited_key(&self) -> bool {
+        self.key_policy.is_some() || self.key_expires
     }
 
     /// Removes the user's permissions. Refusals then give this reason.
@@ -325,7 +340,7 @@ impl Api {
         let Some(account) = self.requester().account else { return Ok(Vec::new()) };
         let lists_all = self.decide_for_user(&[b"BLOB", b"BUCKETS"]) == Decision::Allow;
         // As in MinIO, a user with policies needs no further permission to see the buckets that it may list.
-        if account.user().policies().names().next().is_none() {
+        if account.user().policies().names().next().is_none() && self.requester().key_policy.is_none() {
             self.ensure_may_list_buckets()?;
         }
         let mut own = Vec::new();
@@ -394,11 +409,24 @@ impl S3Auth for AccessKeys {
         }
         let found = self.0.call_as(root(), &[b"ACCESSKEY", b"GET", id.as_bytes()]).await?;
         let unknown = || s3_error!(InvalidAccessKeyId, "{}", test_keys::refusal(&self.0.server.settings, id));
-        let [user, secret] = found.elements() else { return self.0.use_test_key(id).ok_or_else(unknown) };
-        let account = self.0.server.host().users().find(&user.to_bytes()).filter(|account| account.user().is_enabled());
+        let [user, secret, options @ ..] = found.elements() else { return self.0.use_test_key(id).ok_or_else(unknown) };
+        let options = KeyOptions::from_words(options.iter().map(Value::to_bytes));
+        if options.is_disabled() || options.expiry_ms().is_some_and(|at| at <= clients::wall_us() / 1000) {
+            return Err(s3_error!(InvalidAccessKeyId, "this access key is disabled, or has expired"));
+        }
+        let account = if user.to_bytes() == ROOT_KEY_USER.as_bytes() {
+            root_key::is_set(&self.0.server.settings).then(|| Arc::clone(root()))
+        } else {
+            self.0.server.host().users().find(&user.to_bytes()).filter(|account| account.user().is_enabled())
+        };
         let gone = || s3_error!(InvalidAccessKeyId, "the user of this access key is off or missing; see ACL SETUSER");
-        *self.0.requester.lock() =
-            Requester { account: Some(account.ok_or_else(gone)?), is_signed: true, ..Requester::default() };
+        *self.0.requester.lock() = Requester {
+            account: Some(account.ok_or_else(gone)?),
+            is_signed: true,
+            key_policy: options.policy(),
+            key_expires: options.expiry_ms().is_some(),
+            ..Requester::default()
+        };
         Ok(SecretKey::from(String::from_utf8_lossy(&secret.to_bytes()).into_owned()))
     }
 }
@@ -427,7 +455,7 @@ impl Api {
     fn use_test_key(&self, id: &str) -> Option<SecretKey> {
         let (secret, account) = test_keys::secret_of(&self.server.settings, id).zip(self.open_account())?;
         *self.requester.lock() =
-            Requester { account: Some(account), is_signed: true, has_test_key: true, restriction: None };
+            Requester { account: Some(account), is_signed: true, has_test_key: true, ..Requester::default() };
         Some(SecretKey::from(secret.to_owned()))
     }
 }

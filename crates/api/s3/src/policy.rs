@@ -22,6 +22,9 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use service::executor::root;
 use std::sync::Arc;
 
+const USER_DENIAL: &str = "a policy of the user denies this, or is missing";
+const KEY_DENIAL: &str = "the policies of the access key and of its user do not both allow this";
+
 /// What is known about the current request.
 #[derive(Default)]
 pub struct RequestState {
@@ -84,15 +87,33 @@ impl Api {
 
     /// What the requester's own policies say about a command.
     pub(super) fn decide_for_user(&self, args: &[&[u8]]) -> Decision {
-        let Some(account) = self.requester.lock().account().cloned() else { return Decision::Neither };
-        self.ask_policies(&account, |user| user.decide(args, &self.request_state.lock().operation))
+        self.decide_for_key(|user| user.decide(args, &self.request_state.lock().operation))
+    }
+
+    /// What the policies of the requester's user say. If its access key has a policy, anything which that does not allow is denied.
+    pub(super) fn decide_for_key(&self, ask: impl Fn(PolicyUser<'_>) -> Decision) -> Decision {
+        match self.ask_requester(ask) {
+            (_, Some(Decision::Deny | Decision::Neither)) => Decision::Deny,
+            (_, Some(Decision::Allow)) if self.requester().account().is_some_and(|one| Arc::ptr_eq(one, root())) => {
+                Decision::Allow
+            }
+            (by_user, _) => by_user,
+        }
+    }
+
+    /// The answers of the policies of the requester's user, and of the policy of its access key.
+    fn ask_requester(&self, ask: impl Fn(PolicyUser<'_>) -> Decision) -> (Decision, Option<Decision>) {
+        let requester = self.requester();
+        let Some(account) = requester.account() else { return (Decision::Neither, None) };
+        let ask_key = |text| self.ask_policies(account, |user| ask(PolicyUser { key_policy: Some(text), ..user }));
+        (self.ask_policies(account, &ask), requester.key_policy().map(ask_key))
     }
 
     /// Asks the policies of a user about the current request.
     pub(super) fn ask_policies(&self, account: &Account, ask: impl FnOnce(PolicyUser<'_>) -> Decision) -> Decision {
         let referer = self.referer.lock().clone();
         let peer = Peer { referer: referer.as_ref().map(HeaderValue::as_bytes), ..self.peer };
-        ask(PolicyUser { users: self.server.host().users(), account, peer })
+        ask(PolicyUser { users: self.server.host().users(), account, peer, key_policy: None })
     }
 
     /// Whether the requester's own policies allow a command on a bucket.
@@ -101,7 +122,8 @@ impl Api {
     /// They deny it.
     pub(super) fn is_granted_to_user(&self, bucket: &str, args: &[&[u8]]) -> S3Result<bool> {
         match self.decide_for_user(args) {
-            Decision::Deny => Err(self.policy_denial(bucket, "a policy of the user denies this, or is missing")),
+            Decision::Deny if self.requester().key_policy().is_some() => Err(self.policy_denial(bucket, KEY_DENIAL)),
+            Decision::Deny => Err(self.policy_denial(bucket, USER_DENIAL)),
             decision => Ok(decision == Decision::Allow),
         }
     }
@@ -156,17 +178,18 @@ impl Api {
 
     /// Refuses a command if the requester's own policies deny it as a part of another operation.
     pub(super) fn ensure_user_not_denied(&self, operation: &str, bucket: &str, args: &[&[u8]]) -> S3Result<()> {
-        let operation = std::mem::replace(&mut self.request_state.lock().operation, operation.to_owned());
-        let granted = self.is_granted_to_user(bucket, args);
-        self.request_state.lock().operation = operation;
-        granted.map(drop)
+        match self.ask_requester(|user| user.decide(args, operation)) {
+            (Decision::Deny, _) => Err(self.policy_denial(bucket, USER_DENIAL)),
+            (_, Some(Decision::Deny)) => Err(self.policy_denial(bucket, KEY_DENIAL)),
+            _ => Ok(()),
+        }
     }
 
     /// Refuses to copy the tags of an object if a policy denies reading them.
     pub(super) async fn ensure_tags_not_denied(&self, target: Target<'_>) -> S3Result<()> {
         let operation = std::mem::replace(&mut self.request_state.lock().operation, "GetObjectTagging".to_owned());
         let open = target.command("OPEN", &[]);
-        let by_user = self.is_granted_to_user(target.bucket, &open.slices());
+        let by_user = self.ensure_user_not_denied("GetObjectTagging", target.bucket, &open.slices());
         let by_bucket = self.ensure_not_denied(target.bucket, &open.slices()).await;
         self.request_state.lock().operation = operation;
         by_user.and(by_bucket)

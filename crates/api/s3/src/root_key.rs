@@ -12,6 +12,11 @@ pub fn is_set(settings: &Settings) -> bool {
     !settings.text(ID).is_empty()
 }
 
+/// The ID of the root key; empty if there is none.
+pub fn id(settings: &Settings) -> String {
+    settings.text(ID)
+}
+
 /// The secret of the root key, if this is its ID.
 pub fn secret_of(settings: &Settings, id: &str) -> Option<String> {
     (!id.is_empty() && settings.text(ID) == id).then(|| settings.text(SECRET))

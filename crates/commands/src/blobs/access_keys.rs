@@ -1,7 +1,7 @@
 //! Access keys of the S3 API: an id and a secret with which a program acts as a user.
 //!
 //! ```text
-//! stored under the id    user:bytes secret:bytes created_ms:varint
+//! stored under the id    user:bytes secret:bytes created_ms:varint, then its options (`key_options.rs`)
 //! ```
 //!
 //! A stored id needs an uppercase letter, which distinguishes it from a bucket. Other ids get [`LOWERCASE_PREFIX`].
@@ -14,12 +14,15 @@
 //!
 //! Deliberately not here: what the user may do.
 
+use super::key_options::KeyOptions;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated};
+use engine::acl::ROOT_KEY_USER;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
 use engine::help::{HELP, help};
+use engine::host::Host;
 use engine::route::{Data, Route};
 use engine::spec::{ADMIN, Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{Secrets, Touches};
@@ -58,8 +61,8 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             name: "add",
             arity: Arity::AtLeast(3),
             flags: ADMIN.and(Flags::WRITE).and(Flags::DENYOOM),
-            summary: "Creates an access key for a user; returns its ID and secret. An existing ID and secret can be imported. With REPLACE, a key of the same user gets the new secret.",
-            syntax: "user [key-id secret [REPLACE]]",
+            summary: "Creates an access key for a user; returns its ID and secret. An existing ID and secret can be imported. With REPLACE, a key of the same user gets the new secret. UPDATE changes only an existing key.",
+            syntax: "user [key-id secret [REPLACE | UPDATE] [STATUS <ON | OFF>] [EXPIRES unix-ms] [POLICY document] [NAME name] [DESCRIPTION description]]",
             handler: add,
             touches: Touches::secrets(Secrets::From(4)),
             ..ROW
@@ -79,7 +82,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             flags: ADMIN.and(Flags::READONLY).and(Flags::FAST),
             keys: Keys::Range { first: 2, last: 2, step: 1 },
             scope: Scope::Keys,
-            summary: "Returns the user and the secret of an access key.",
+            summary: "Returns the user, the secret and any options of an access key.",
             syntax: "key-id",
             handler: get,
             ..ROW
@@ -131,6 +134,7 @@ struct AccessKey {
     user: Vec<u8>,
     secret: Vec<u8>,
     created: TimeMs,
+    options: KeyOptions,
 }
 
 impl AccessKey {
@@ -139,6 +143,7 @@ impl AccessKey {
         put_bytes(&mut out, &self.user);
         put_bytes(&mut out, &self.secret);
         put_varint(&mut out, self.created.0.max(0) as u64);
+        self.options.encode(&mut out);
         out
     }
 
@@ -160,41 +165,73 @@ impl AccessKey {
         let stored = if is_access_key(name) { call.tx.access_key(name)? } else { None };
         let read = |reader: &mut Reader<'_>| -> Result<AccessKey, Truncated> {
             let (user, secret) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
-            Ok(AccessKey { user, secret, created: TimeMs(reader.varint()? as i64) })
+            Ok(AccessKey {
+                user,
+                secret,
+                created: TimeMs(reader.varint()? as i64),
+                options: KeyOptions::decode(reader)?,
+            })
         };
         Ok(stored.map(|stored| read(&mut Reader::new(&stored)).expect("only commands write access keys")))
     }
 }
 
 /// Random letters and digits, 5 bits in each.
-fn random_text(call: &Call<'_>, count: usize) -> Vec<u8> {
+fn random_text(host: &dyn Host, count: usize) -> Vec<u8> {
     const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
     let mut bytes = vec![0; count];
-    call.host.fill_secret(&mut bytes);
+    host.fill_secret(&mut bytes);
     bytes.iter().map(|byte| LETTERS[usize::from(byte & 31)]).collect()
 }
 
+/// Returns a random id and a random secret.
+pub fn generate_access_key(host: &dyn Host) -> (Vec<u8>, Vec<u8>) {
+    ([b"LARDER", &random_text(host, 14)[..]].concat(), random_text(host, 40))
+}
+
 fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let user = call.arg(2).to_vec();
-    if call.host.users().find(&user).is_none() {
+    let (user, count) = (call.arg(2).to_vec(), call.arg_count());
+    let is_for_root = user == ROOT_KEY_USER.as_bytes() && !call.session.user.is_limited();
+    if !is_for_root && call.host.users().find(&user).is_none() {
         return Err(Error::text("ERR there is no such user"));
     }
-    let (id, secret) = match call.arg_count() {
-        3 => ([b"LARDER", &random_text(call, 14)[..]].concat(), random_text(call, 40)),
-        5 => (call.arg(3).to_vec(), call.arg(4).to_vec()),
-        6 if call.is_word(5, "REPLACE") => (call.arg(3).to_vec(), call.arg(4).to_vec()),
+    let updates = 5 < count && call.is_word(5, "UPDATE");
+    let replaces = updates || (5 < count && call.is_word(5, "REPLACE"));
+    let options_from = 5 + usize::from(replaces);
+    let (id, mut secret) = match count {
+        3 => generate_access_key(call.host),
+        5.. if (count - options_from).is_multiple_of(2) => (call.arg(3).to_vec(), call.arg(4).to_vec()),
         _ => return Err(Error::Syntax),
     };
+    let before = AccessKey::find(call, &stored_name(&id).unwrap_or_default())?;
+    if updates {
+        let own = before.as_ref().filter(|key| key.user == user && !key.is_suspended(call));
+        let own = own.ok_or(Error::text("ERR the user has no access key with this id"))?;
+        if secret.is_empty() {
+            secret.clone_from(&own.secret);
+        }
+    }
     validate_access_key(&id, &secret)?;
     if id.iter().any(|byte| b".@+".contains(byte)) {
         super::policy::ensure_available(call)?;
     }
     let name = stored_name(&id).expect("the id is valid");
-    if AccessKey::find(call, &name)?.is_some_and(|key| call.arg_count() != 6 || key.user != user) {
+    if before.as_ref().is_some_and(|key| !replaces || key.user != user) {
         return Err(Error::text("ERR there is an access key with this id"));
     }
-    let created = call.host.users().deletions().creation_time(&user, call.now());
-    call.tx.put_access_key(&name, &AccessKey { user, secret: secret.clone(), created }.encode());
+    let created = match &before {
+        Some(key) if updates => key.created,
+        _ => call.host.users().deletions().creation_time(&user, call.now()),
+    };
+    // A new secret must not lift the restrictions of a key.
+    let mut options = before.map(|key| key.options).unwrap_or_default();
+    for at in (options_from..count).step_by(2) {
+        options.set(call.arg(at), call.arg(at + 1))?;
+    }
+    if is_for_root || !options.words().is_empty() {
+        super::policy::ensure_service_accounts(call)?;
+    }
+    call.tx.put_access_key(&name, &AccessKey { user, secret: secret.clone(), created, options }.encode());
     call.reply.array(2);
     call.reply.bulk(&id);
     call.reply.bulk(&secret);
@@ -215,9 +252,11 @@ fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
     let name = stored_name(call.arg(2)).unwrap_or_default();
     match AccessKey::find(call, &name)?.filter(|key| !key.is_suspended(call)) {
         Some(key) => {
-            call.reply.array(2);
-            call.reply.bulk(&key.user);
-            call.reply.bulk(&key.secret);
+            let options = key.options.words();
+            call.reply.array(2 + options.len());
+            for word in [&key.user[..], &key.secret[..]].into_iter().chain(options) {
+                call.reply.bulk(word);
+            }
         }
         None => call.reply.null(),
     }

@@ -18,6 +18,7 @@
 //! | `quota.rs`   | the quota of a bucket                                            |
 //! | `bucket.rs`  | what is stored about a bucket                                    |
 //! | `access_keys.rs` | access keys of the S3 API                                    |
+//! | `key_options.rs` | the options of an access key                                 |
 //! | `user_policies.rs` | USERPOLICY                                                 |
 //! | `config.rs`, `document.rs` | BLOB GETCONFIG, SETCONFIG, DELCONFIG, and their JSON |
 //! | `policy/`, `access.rs` | bucket policies, and where they are enforced           |
@@ -42,6 +43,7 @@ mod events;
 mod expire;
 pub mod files;
 mod history;
+mod key_options;
 pub mod lifecycle;
 mod list;
 mod locks;
@@ -73,7 +75,8 @@ use engine::touches::{KeyUse, Touches};
 use keyspace::record::names::{NAME_BYTES_MAX, is_bucket_name};
 use wire::args::Args;
 
-pub use access_keys::validate_access_key;
+pub use access_keys::{generate_access_key, validate_access_key};
+pub use key_options::KeyOptions;
 pub use notifications::{NOTIFICATION_RULES_MAX, notified_databases, notifies_reads};
 
 /// The rows of this folder.

@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 /// The beginning of each of these rules.
 pub const S3_RULE_PREFIX: &[u8] = b"s3-";
+/// Stands for the root key as the user of an access key. The name of a real user has no space.
+pub const ROOT_KEY_USER: &str = "root key";
 /// The prefix of the rows of the catalog that have the documents.
 pub(super) const POLICY_ROW: &[u8] = b"policy/";
 const NAME_BYTES_MAX: usize = 128;

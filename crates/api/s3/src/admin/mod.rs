@@ -3,20 +3,23 @@
 //! | file | contents |
 //! |---|---|
 //! | `users.rs` | `mc admin user` |
+//! | `service_accounts.rs` | `mc admin user svcacct`, `mc admin accesskey` |
 //! | `policies.rs` | `mc admin policy` |
 //! | `usage.rs` | `mc admin info`, `mc quota` |
 //! | `request.rs` | what these handlers read from a request, and their errors |
 //! | `cipher.rs` | the encryption of bodies |
 //!
-//! Deliberately not here: groups, service accounts, and the management of servers and disks.
+//! Deliberately not here: groups, and the management of servers and disks.
 //!
 //! Invariants:
-//! - A request needs the root key, a user with all permissions, or a policy with its action.
+//! - A request needs the root key, a user with all permissions, or a policy with its action. A user needs none to add, read
+//!   and remove its own service accounts.
 //! - It changes only users with the rule `s3-user`, and gives them no password and no command. So it opens no other protocol.
 
 mod cipher;
 mod policies;
 mod request;
+mod service_accounts;
 mod usage;
 mod users;
 
@@ -27,7 +30,7 @@ use commands::blobs::policy::Decision;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::http::Extensions;
 use hyper::http::request::Parts;
-use hyper::{HeaderMap, Method, Uri};
+use hyper::{HeaderMap, Method, StatusCode, Uri};
 use request::AdminRequest;
 use s3s::route::S3Route;
 use s3s::{Body, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
@@ -52,6 +55,12 @@ enum Operation {
     Attach,
     Detach,
     SetPolicies,
+    AddKey,
+    UpdateKey,
+    RemoveKey,
+    GetKey,
+    ListKeys,
+    ListKeysByUser,
     Info,
     DataUsage,
     GetQuota,
@@ -93,6 +102,12 @@ impl Operation {
             ("idp/builtin/policy/attach", "POST") => Operation::Attach,
             ("idp/builtin/policy/detach", "POST") => Operation::Detach,
             ("set-user-or-group-policy", "PUT") => Operation::SetPolicies,
+            ("add-service-account", "PUT") => Operation::AddKey,
+            ("update-service-account", "POST") => Operation::UpdateKey,
+            ("delete-service-account", "DELETE") => Operation::RemoveKey,
+            ("info-service-account" | "info-access-key", "GET") => Operation::GetKey,
+            ("list-service-accounts", "GET") => Operation::ListKeys,
+            ("list-access-keys-bulk", "GET") => Operation::ListKeysByUser,
             ("info", "GET") => Operation::Info,
             ("datausageinfo", "GET") => Operation::DataUsage,
             ("get-bucket-quota", "GET") => Operation::GetQuota,
@@ -114,6 +129,10 @@ impl Operation {
             Operation::RemovePolicy => &["DeletePolicy"],
             Operation::GetPolicy => &["GetPolicy"],
             Operation::ListPolicies => &["ListUserPolicies"],
+            Operation::AddKey => &["CreateServiceAccount"],
+            Operation::UpdateKey => &["UpdateServiceAccount"],
+            Operation::RemoveKey => &["RemoveServiceAccount"],
+            Operation::GetKey | Operation::ListKeys | Operation::ListKeysByUser => &["ListServiceAccounts"],
             Operation::Info => &["ServerInfo"],
             Operation::DataUsage => &["DataUsageInfo"],
             Operation::GetQuota => &["GetBucketQuota"],
@@ -121,6 +140,21 @@ impl Operation {
             Operation::Attach | Operation::Detach | Operation::SetPolicies => {
                 &["AttachUserOrGroupPolicy", "UpdatePolicyAssociation"]
             }
+        }
+    }
+
+    /// Whether a user may run it on its own service accounts without its action.
+    fn is_self_service(self) -> bool {
+        use Operation::{AddKey, GetKey, ListKeys, ListKeysByUser, RemoveKey};
+        matches!(self, AddKey | RemoveKey | GetKey | ListKeys | ListKeysByUser)
+    }
+
+    /// The status of its success.
+    fn status(self) -> StatusCode {
+        if matches!(self, Operation::UpdateKey | Operation::RemoveKey) {
+            StatusCode::NO_CONTENT
+        } else {
+            StatusCode::OK
         }
     }
 
@@ -140,6 +174,12 @@ impl Operation {
             Operation::Attach => policies::change(request, true).await,
             Operation::Detach => policies::change(request, false).await,
             Operation::SetPolicies => policies::replace(request).await,
+            Operation::AddKey => service_accounts::add(request).await,
+            Operation::UpdateKey => service_accounts::update(request).await,
+            Operation::RemoveKey => service_accounts::remove(request).await,
+            Operation::GetKey => service_accounts::get(request).await,
+            Operation::ListKeys => service_accounts::list(request).await,
+            Operation::ListKeysByUser => service_accounts::list_by_user(request).await,
             Operation::Info => usage::info(request).await,
             Operation::DataUsage => usage::data_usage(request).await,
             Operation::GetQuota => usage::quota(request).await,
@@ -164,7 +204,8 @@ impl AdminRoute {
         is_admin.then(|| AdminRoute { api: Arc::clone(api), operation })
     }
 
-    async fn authorize(&self, request: &S3Request<Body>, query: &Query) -> S3Result<()> {
+    /// Returns [`AdminRequest::has_action`].
+    async fn authorize(&self, request: &S3Request<Body>, query: &Query) -> S3Result<bool> {
         let api = &self.api;
         api.check_development_host(&request.headers)?;
         if api.requester().has_test_key() {
@@ -172,12 +213,13 @@ impl AdminRoute {
         }
         api.ensure_slot()?;
         let requester = api.requester();
-        let is_allowed = requester.account().is_some_and(|account| {
-            match api.ask_policies(account, |user| user.decide_admin(self.operation.actions(query))) {
-                Decision::Neither => !account.is_limited(),
-                decision => decision == Decision::Allow,
-            }
-        });
+        let decision = api.decide_for_key(|user| user.decide_admin(self.operation.actions(query)));
+        let is_undecided = decision == Decision::Neither;
+        let has_action =
+            decision == Decision::Allow || (is_undecided && requester.account().is_some_and(|one| !one.is_limited()));
+        let serves_itself = is_undecided && self.operation.is_self_service() && !requester.has_limited_key();
+        let is_allowed =
+            has_action || (serves_itself && requester.account().is_some_and(|one| one.user().policies().is_managed()));
         if !is_allowed {
             return Err(s3_error!(AccessDenied, "this needs the root key, or a policy such as consoleAdmin"));
         }
@@ -185,7 +227,7 @@ impl AdminRoute {
             return Err(s3_error!(NotImplemented, "users and policies are available after `larder cluster upgrade`"));
         }
         api.begin_operation("Admin").await;
-        Ok(())
+        Ok(has_action)
     }
 
     async fn respond(&self, mut request: S3Request<Body>) -> S3Result<Vec<u8>> {
@@ -196,11 +238,13 @@ impl AdminRoute {
             return Err(s3_error!(AccessDenied, "a version 2 URL does not sign the parameters of the admin API"));
         }
         let query = Query::of(&request.uri)?;
-        self.authorize(&request, &query).await?;
+        let has_action = self.authorize(&request, &query).await?;
         let body = request.input.store_all_limited(BODY_BYTES_MAX).await;
         let body = body.map_err(|error| s3_error!(InvalidRequest, "the body cannot be read: {error}"))?;
         let host = request.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        self.operation.run(&AdminRequest { api: &self.api, host, query, body, secret: credentials.secret_key }).await
+        self.operation
+            .run(&AdminRequest { api: &self.api, host, query, body, secret: credentials.secret_key, has_action })
+            .await
     }
 }
 
@@ -217,12 +261,16 @@ impl S3Route for AdminRoute {
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
         let error = match self.respond(request).await {
-            Ok(body) => return Ok(S3Response::new(Body::from(body))),
+            Ok(body) => {
+                let mut response = S3Response::new(Body::from(body));
+                response.status = Some(self.operation.status());
+                return Ok(response);
+            }
             Err(error) => error,
         };
         let body = json!({"Code": error.code().as_str(), "Message": error.message().unwrap_or_default()});
         let mut response = S3Response::new(Body::from(body.to_string()));
-        response.status = error.status_code().or(Some(hyper::StatusCode::INTERNAL_SERVER_ERROR));
+        response.status = error.status_code().or(Some(StatusCode::INTERNAL_SERVER_ERROR));
         response.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         Ok(response)
     }

@@ -3,9 +3,8 @@
 use super::request::{AdminRequest, INVALID, not_found, now};
 use crate::api::bad_request;
 use crate::documents::elements;
-use commands::blobs::config::ConfigKind;
 use commands::blobs::policy::{document_names, find_document};
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::{S3Error, S3Result, s3_error};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,12 +20,7 @@ fn no_groups() -> S3Error {
 
 pub(super) async fn add(request: &AdminRequest<'_>) -> S3Result<Vec<u8>> {
     let text = str::from_utf8(&request.body).map_err(|_| s3_error!(MalformedPolicy, "the policy is not UTF-8"))?;
-    request.run(&["USERPOLICY", "SET", request.parameter("name")?, text]).await.map_err(|mut error| {
-        if error.message().is_some_and(|message| message.starts_with(ConfigKind::Policy.error_prefix())) {
-            error.set_code(S3ErrorCode::MalformedPolicy);
-        }
-        error
-    })
+    request.run_with_policy(&["USERPOLICY", "SET", request.parameter("name")?, text]).await
 }
 
 pub(super) async fn remove(request: &AdminRequest<'_>) -> S3Result<Vec<u8>> {

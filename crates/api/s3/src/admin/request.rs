@@ -3,11 +3,12 @@
 use super::cipher;
 use crate::api::{Api, bad_request};
 use crate::query::Query;
+use commands::blobs::config::ConfigKind;
 use engine::acl::{User, Users};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use s3s::auth::SecretKey;
-use s3s::{S3Error, S3Result, s3_error};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use serde_json::Value;
 use service::executor::root;
 use std::sync::Arc;
@@ -23,6 +24,8 @@ pub(super) struct AdminRequest<'r> {
     pub(super) body: Bytes,
     /// The secret that has signed it. It also encrypts bodies.
     pub(super) secret: SecretKey,
+    /// The requester has the action of the operation. Otherwise it may reach only its own service accounts.
+    pub(super) has_action: bool,
 }
 
 /// An error with status 404 and one of MinIO's codes.
@@ -69,6 +72,16 @@ impl AdminRequest<'_> {
     pub(super) async fn run(&self, args: &[&str]) -> S3Result<Vec<u8>> {
         let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
         self.api.call_as(root(), &args).await.map(|_| Vec::new())
+    }
+
+    /// As [`AdminRequest::run`], for a command that checks a policy.
+    pub(super) async fn run_with_policy(&self, args: &[&str]) -> S3Result<Vec<u8>> {
+        self.run(args).await.map_err(|mut error| {
+            if error.message().is_some_and(|message| message.starts_with(ConfigKind::Policy.error_prefix())) {
+                error.set_code(S3ErrorCode::MalformedPolicy);
+            }
+            error
+        })
     }
 
     /// The JSON in the encrypted body.

@@ -79,6 +79,7 @@ const ACTIONS: &[(&str, Class, &str)] = &[
     ("ListenNotification", Account, ""),
     ("AttachUserOrGroupPolicy", AdminApi, ""),
     ("CreatePolicy", AdminApi, ""),
+    ("CreateServiceAccount", AdminApi, ""),
     ("CreateUser", AdminApi, ""),
     ("DataUsageInfo", AdminApi, ""),
     ("DeletePolicy", AdminApi, ""),
@@ -88,11 +89,14 @@ const ACTIONS: &[(&str, Class, &str)] = &[
     ("GetBucketQuota", AdminApi, ""),
     ("GetPolicy", AdminApi, ""),
     ("GetUser", AdminApi, ""),
+    ("ListServiceAccounts", AdminApi, ""),
     ("ListUserPolicies", AdminApi, ""),
     ("ListUsers", AdminApi, ""),
+    ("RemoveServiceAccount", AdminApi, ""),
     ("ServerInfo", AdminApi, ""),
     ("SetBucketQuota", AdminApi, ""),
     ("UpdatePolicyAssociation", AdminApi, ""),
+    ("UpdateServiceAccount", AdminApi, ""),
 ];
 
 /// The actions of MinIO for operations that Larder lacks, or that another action covers. They have no effect.

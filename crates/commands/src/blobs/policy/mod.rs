@@ -33,7 +33,7 @@ mod users;
 pub use actions::implied_subcommands;
 pub use condition::Peer;
 pub use decision::{Decision, Policy, Principal};
-pub use users::{PolicyUser, document_names, find_document};
+pub use users::{PolicyUser, document_names, documents_of, find_document};
 
 use super::config::{Cache, ConfigKind, parse_cached};
 use super::{access, versioning};

@@ -9,7 +9,7 @@ use super::actions::{Access, Actions};
 use super::condition::Peer;
 use super::decision::{Decision, Policy};
 use crate::blobs::config::{Cache, parse_cached};
-use engine::acl::{Account, Users};
+use engine::acl::{Account, User, Users};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,6 +54,11 @@ pub fn document_names(users: &Users) -> BTreeSet<Vec<u8>> {
     BUILT_IN.iter().map(|(name, _)| name.as_bytes().to_vec()).chain(users.policies().names()).collect()
 }
 
+/// The documents of the policies that apply to a user. `None` stands for one that is missing.
+pub fn documents_of(users: &Users, user: &User) -> Vec<Option<Arc<[u8]>>> {
+    user.policies().names().map(|name| find_document(users, name.as_bytes())).collect()
+}
+
 /// A user with its connection.
 #[derive(Clone, Copy)]
 pub struct PolicyUser<'u> {
@@ -63,6 +68,8 @@ pub struct PolicyUser<'u> {
     pub account: &'u Account,
     /// Its connection.
     pub peer: Peer<'u>,
+    /// The policy of an access key. If it is given, it is evaluated instead of the user's policies.
+    pub key_policy: Option<&'u Arc<[u8]>>,
 }
 
 impl PolicyUser<'_> {
@@ -77,13 +84,15 @@ impl PolicyUser<'_> {
     }
 
     fn decide_about<'a>(self, access: impl FnOnce() -> Access<'a>) -> Decision {
-        let user = self.account.user();
-        if user.policies().names().next().is_none() {
+        let documents = match self.key_policy {
+            Some(text) => vec![Some(Arc::clone(text))],
+            None => documents_of(self.users, &self.account.user()),
+        };
+        if documents.is_empty() {
             return Decision::Neither;
         }
         let (access, mut allowed) = (access(), Actions::NONE);
-        for name in user.policies().names() {
-            let text = find_document(self.users, name.as_bytes());
+        for text in documents {
             let Some(Ok(policy)) = text.map(|text| parse_cached(&CACHE, &text, Policy::parse_for_users)) else {
                 return Decision::Deny;
             };
