@@ -64,9 +64,24 @@ ls svc; cp file svc/box/b; cat svc/other/a; admin user list svc; admin user svca
 admin user svcacct add root app --access-key svc --secret-key svc-secret; admin user remove root app; cat svc/box/a
 admin user svcacct info root svc
 """
+GROUP_STEPS = """
+mb root/box root/other; cp file root/box/a; admin user add root app app-secret; admin user add root two two-secret
+admin group list root; admin group info root team; admin group add root team nobody; admin group add root team app
+admin group add root team two; admin group list root; admin group info root team; admin user list root; cat app/box/a
+admin policy attach root readonly --group team; admin policy attach root readonly --group team; admin policy attach root readonly --group no
+cat app/box/a; cp file app/box/b; admin group list app; admin group add app own app; admin user info root app
+admin policy create root own own.json; admin policy attach root own --group team; ls app; cp file app/box/b; admin policy remove root own
+admin policy detach root readonly --group team; admin policy entities root; admin policy entities root --group team
+admin policy entities root --user app; admin user svcacct add root app --access-key svc --secret-key svc-secret; cat svc/box/a
+admin group disable root team; cat app/box/a; cat svc/box/a; admin group enable root team; cat app/box/a
+admin group disable root no; admin group remove root team; admin group remove root team app; cat app/box/a; admin user remove root two
+admin group info root team; admin group remove root team; admin group remove root team; admin group list root
+admin group add root team app; admin group info root team; cat app/box/a
+"""
 # What differs from one run to the next, or depends on the server.
 KEPT_MEMBERS = ["status", "accessKey", "policyName", "userStatus", "policy", "key", "userMappings", "policyMappings", "quota"]
 KEPT_MEMBERS += ["parentUser", "accountStatus", "impliedPolicy", "name", "description", "user"]
+KEPT_MEMBERS += ["groups", "members", "groupStatus", "groupPolicy", "groupMappings", "memberOf"]
 
 
 def environment(home, port):
@@ -115,7 +130,7 @@ def minio(home):
             process.kill()
 
 
-@pytest.mark.parametrize("steps", [STEPS, SERVICE_ACCOUNT_STEPS], ids=["users", "service-accounts"])
+@pytest.mark.parametrize("steps", [STEPS, SERVICE_ACCOUNT_STEPS, GROUP_STEPS], ids=["users", "service-accounts", "groups"])
 def test_each_step_ends_as_it_does_with_minio(start_server, tmp_path, steps):
     with minio(tmp_path) as port:
         expected = transcript(tmp_path / "expected", port, steps)
@@ -183,6 +198,7 @@ def test_the_user_of_the_manual_works_on_every_node_and_after_a_failover(start_c
 
     for node in cluster.nodes:
         assert [write(node, "uploads"), write(node, "other")] == [None, "AccessDenied"]
+        assert error_of(s3_client(node.s3_port, "ann", "her-long-secret").put_object, Bucket="uploads", Key="a") is None
         reader = s3_client(node.s3_port, "thumbnails", "another-secret")
         assert [error_of(call, Bucket="uploads", Key="a") for call in (reader.get_object, reader.put_object)] == [None, "AccessDenied"]
     leader = cluster.leader()

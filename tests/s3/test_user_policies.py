@@ -372,3 +372,27 @@ def test_a_user_manages_only_its_own_keys_and_not_with_a_limited_key(server):
     with server.connect() as client:
         client.call("AUTH", "issuer", "password")
         assert "no such user" in str(client.call("ACCESSKEY", "ADD", "root key"))
+
+
+def test_the_policies_of_a_group_apply_to_its_members(start_server):
+    server = start_server("--s3-buckets box", kind=RootKeyServer)
+    user = user_with(server, "writeonly")[0]
+
+    def change(members, removes=False, group="team", **signer):
+        body = json.dumps({"group": group, "members": members, "isRemove": removes}).encode()
+        return admin(server, "PUT", "update-group-members", body, **signer)
+
+    adder = user_with(server, {"Effect": "Allow", "Action": "admin:AddUserToGroup"})[0]
+    assert [change([user], key=user), change(["default"]), change([user], key=adder)] == [DENIED, DENIED, b""]
+    assert [change([user], True, key=adder), change(None, True)] == [DENIED, "XMinioAdminGroupNotEmpty"]
+    assert {change([user], group="a b"), change(user), change([1])} == {"XMinioAdminInvalidArgument"}
+    server.call("USERPOLICY", "SET", "frozen", policy(deny("PutObject", "*")))
+    assert admin(server, "PUT", "set-user-or-group-policy?policyName=readonly%2Cfrozen&userOrGroup=team&isGroup=true") == b""
+    server.kill()
+    server.start()
+    assert abilities(server.client(user)) == "get"
+    assert admin(server, "GET", "group?group=team") == {"name": "team", "status": "enabled", "members": [user], "policy": "frozen,readonly"}
+    assert admin(server, "PUT", "set-group-status?group=team&status=disabled") == b""
+    assert abilities(server.client(user)) == "put"
+    server.call("ACL", "DELUSER", "s3-group:team")
+    assert abilities(server.client(user)) == ""

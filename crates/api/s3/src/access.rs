@@ -20,7 +20,7 @@ use crate::versions::{Target, is_absence};
 use crate::{root_key, test_keys};
 use base::TimeMs;
 use commands::blobs::KeyOptions;
-use commands::blobs::policy::{Decision, implied_subcommands};
+use commands::blobs::policy::{Decision, documents_of, implied_subcommands};
 use engine::Session;
 use engine::acl::{Account, ROOT_KEY_USER};
 use hyper::header::{HeaderMap, REFERER};
@@ -340,7 +340,8 @@ impl Api {
         let Some(account) = self.requester().account else { return Ok(Vec::new()) };
         let lists_all = self.decide_for_user(&[b"BLOB", b"BUCKETS"]) == Decision::Allow;
         // As in MinIO, a user with policies needs no further permission to see the buckets that it may list.
-        if account.user().policies().names().next().is_none() && self.requester().key_policy.is_none() {
+        if documents_of(self.server.host().users(), &account.user()).is_empty() && self.requester().key_policy.is_none()
+        {
             self.ensure_may_list_buckets()?;
         }
         let mut own = Vec::new();

@@ -46,7 +46,10 @@ pub(crate) use gate::{Context, is_permitted, log_in_by_config_set, note_login, p
 pub use gate::{check_login, has_reserved_slot, may_run, may_run_with_other_keys, note_policy_denial, permit};
 pub use gate::{may_read_any_key, permit_inner, permit_keys, refusal_of};
 pub use log::{Entry, Log};
-pub use policies::{AttachedPolicies, PolicyDocuments, ROOT_KEY_USER, S3_RULE_PREFIX, is_policy_name};
+pub use policies::{
+    AttachedPolicies, GROUP_RULE_PREFIX, GROUP_USER_PREFIX, PolicyDocuments, ROOT_KEY_USER, S3_RULE_PREFIX,
+    is_policy_name,
+};
 pub use readable::ReadableKeys;
 pub use rows::{ACL, reply_saved, submit};
 pub use text::{NamedUser, parse_users, parse_users_for_log, print_users};

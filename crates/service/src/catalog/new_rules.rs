@@ -1,14 +1,15 @@
 //! Finds the ACL rules that would lock a user out of a member with an earlier release.
 //!
 //! Releases before 0.4 disable a user whose row names a command that they lack. Later ones keep such a rule without effect.
-//! The same releases disable a user that has RabbitMQ's tags or permissions, or a policy for S3.
+//! The same releases disable a user that has RabbitMQ's tags or permissions, or a policy for S3. Releases before 0.5 disable
+//! the members of groups.
 //!
 //! Deliberately not here: how the members are asked (`cluster::member::features`).
 
 use crate::Server;
 use clients::workers::run_aside;
 use engine::acl::catalog::{Changes, Rows, USER};
-use engine::acl::{AMQP_RULE_PREFIX, S3_RULE_PREFIX};
+use engine::acl::{AMQP_RULE_PREFIX, GROUP_RULE_PREFIX, S3_RULE_PREFIX};
 use engine::table;
 use node::manifest::Features;
 use std::cmp::Reverse;
@@ -21,9 +22,12 @@ const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(2);
 /// After such a wait in vain, transactions do not ask for this long. Otherwise each of their commands would wait again.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// The prefixes of the rules that are not about commands, and the features that they need.
-const PREFIXES: [(&[u8], Features); 2] =
-    [(AMQP_RULE_PREFIX, Features::AMQP_PERMISSIONS), (S3_RULE_PREFIX, Features::USER_POLICIES)];
+/// The prefixes of the rules that are not about commands, and the features and releases that they need.
+const PREFIXES: [(&[u8], Features, &str); 3] = [
+    (AMQP_RULE_PREFIX, Features::AMQP_PERMISSIONS, "0.4"),
+    (S3_RULE_PREFIX, Features::USER_POLICIES, "0.4"),
+    (GROUP_RULE_PREFIX, Features::SERVICE_ACCOUNTS, "0.5"),
+];
 
 /// A rule that names a command which some members may lack.
 pub struct NewRule {
@@ -95,10 +99,10 @@ impl Server {
         for (row, value) in changes {
             let (Some(user), Some(value)) = (row.strip_prefix(USER), value) else { continue };
             let before = rows.get(row).map_or(&[][..], Vec::as_slice);
-            for (prefix, feature) in PREFIXES {
+            for (prefix, feature, release) in PREFIXES {
                 let is_new = !self.main().node.features.is_enabled(feature) && find_rule(before, prefix).is_none();
                 if let Some(rule) = find_rule(value, prefix).filter(|_| is_new) {
-                    found.push(NewRule { user: user.to_vec(), rule: rule.to_vec(), release: "0.4", feature });
+                    found.push(NewRule { user: user.to_vec(), rule: rule.to_vec(), release, feature });
                 }
             }
             for rule in command_rules(value) {

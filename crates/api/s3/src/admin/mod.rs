@@ -4,19 +4,21 @@
 //! |---|---|
 //! | `users.rs` | `mc admin user` |
 //! | `service_accounts.rs` | `mc admin user svcacct`, `mc admin accesskey` |
+//! | `groups.rs` | `mc admin group` |
 //! | `policies.rs` | `mc admin policy` |
 //! | `usage.rs` | `mc admin info`, `mc quota` |
 //! | `request.rs` | what these handlers read from a request, and their errors |
 //! | `cipher.rs` | the encryption of bodies |
 //!
-//! Deliberately not here: groups, and the management of servers and disks.
+//! Deliberately not here: the management of servers and disks.
 //!
 //! Invariants:
 //! - A request needs the root key, a user with all permissions, or a policy with its action. A user needs none to add, read
 //!   and remove its own service accounts.
-//! - It changes only users with the rule `s3-user`, and gives them no password and no command. So it opens no other protocol.
+//! - It changes only groups and users with the rule `s3-user`, and gives them no password and no command. So it opens no other protocol.
 
 mod cipher;
+mod groups;
 mod policies;
 mod request;
 mod service_accounts;
@@ -61,6 +63,10 @@ enum Operation {
     GetKey,
     ListKeys,
     ListKeysByUser,
+    ChangeGroup,
+    SetGroupStatus,
+    GetGroup,
+    ListGroups,
     Info,
     DataUsage,
     GetQuota,
@@ -108,6 +114,10 @@ impl Operation {
             ("info-service-account" | "info-access-key", "GET") => Operation::GetKey,
             ("list-service-accounts", "GET") => Operation::ListKeys,
             ("list-access-keys-bulk", "GET") => Operation::ListKeysByUser,
+            ("update-group-members", "PUT") => Operation::ChangeGroup,
+            ("set-group-status", "PUT") => Operation::SetGroupStatus,
+            ("group", "GET") => Operation::GetGroup,
+            ("groups", "GET") => Operation::ListGroups,
             ("info", "GET") => Operation::Info,
             ("datausageinfo", "GET") => Operation::DataUsage,
             ("get-bucket-quota", "GET") => Operation::GetQuota,
@@ -133,6 +143,12 @@ impl Operation {
             Operation::UpdateKey => &["UpdateServiceAccount"],
             Operation::RemoveKey => &["RemoveServiceAccount"],
             Operation::GetKey | Operation::ListKeys | Operation::ListKeysByUser => &["ListServiceAccounts"],
+            // The body says which of them it needs, so the handler checks again.
+            Operation::ChangeGroup => &["AddUserToGroup", "RemoveUserFromGroup"],
+            Operation::SetGroupStatus if query.get("status") == Some("enabled") => &["EnableGroup"],
+            Operation::SetGroupStatus => &["DisableGroup"],
+            Operation::GetGroup => &["GetGroup"],
+            Operation::ListGroups => &["ListGroups"],
             Operation::Info => &["ServerInfo"],
             Operation::DataUsage => &["DataUsageInfo"],
             Operation::GetQuota => &["GetBucketQuota"],
@@ -180,6 +196,10 @@ impl Operation {
             Operation::GetKey => service_accounts::get(request).await,
             Operation::ListKeys => service_accounts::list(request).await,
             Operation::ListKeysByUser => service_accounts::list_by_user(request).await,
+            Operation::ChangeGroup => groups::change(request).await,
+            Operation::SetGroupStatus => groups::set_status(request).await,
+            Operation::GetGroup => groups::get(request),
+            Operation::ListGroups => Ok(groups::list(request)),
             Operation::Info => usage::info(request).await,
             Operation::DataUsage => usage::data_usage(request).await,
             Operation::GetQuota => usage::quota(request).await,

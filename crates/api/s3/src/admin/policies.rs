@@ -1,21 +1,20 @@
-//! `mc admin policy`: the documents of USERPOLICY, and the rules that attach them to users.
+//! `mc admin policy`: the documents of USERPOLICY, and the rules that attach them to users and groups.
 
+use super::groups;
 use super::request::{AdminRequest, INVALID, not_found, now};
 use crate::api::bad_request;
 use crate::documents::elements;
 use commands::blobs::policy::{document_names, find_document};
-use s3s::{S3Error, S3Result, s3_error};
+use engine::acl::{GROUP_USER_PREFIX, User};
+use s3s::{S3Result, s3_error};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 fn document(request: &AdminRequest<'_>, name: &str) -> S3Result<Value> {
     let text = find_document(request.users(), name.as_bytes());
     let document = text.and_then(|text| serde_json::from_slice(&text).ok());
     document.ok_or_else(|| not_found("XMinioAdminNoSuchPolicy", format!("there is no policy {name:?}")))
-}
-
-fn no_groups() -> S3Error {
-    s3_error!(NotImplemented, "Larder has no groups; attach the policy to each user")
 }
 
 pub(super) async fn add(request: &AdminRequest<'_>) -> S3Result<Vec<u8>> {
@@ -44,23 +43,55 @@ pub(super) fn list(request: &AdminRequest<'_>) -> Vec<u8> {
     Value::Object(policies.collect()).to_string().into_bytes()
 }
 
-/// `mc admin policy entities`: the policies of the named users, and the users of the named policies or else of all.
+/// `mc admin policy entities`: the policies of the named users and groups, and who has the named policies or else any.
 pub(super) async fn list_attachments(request: &AdminRequest<'_>) -> S3Result<Vec<u8>> {
     let is_named = |parameter, name: &str| request.query.all(parameter).any(|one| one == name);
     let lists_all = !["user", "group", "policy"].iter().any(|parameter| request.query.has(parameter));
-    let (mut by_user, mut users_of) = (Vec::new(), BTreeMap::<String, Vec<String>>::new());
+    let groups = groups::all(request);
+    let group_mappings = |is_wanted: &dyn Fn(&str) -> bool| -> Vec<Value> {
+        let wanted = groups.iter().filter(|(name, group)| is_wanted(name) && group.policies().names().next().is_some());
+        wanted
+            .map(|(name, group)| json!({"group": name, "policies": group.policies().names().collect::<Value>()}))
+            .collect()
+    };
+    let (mut by_user, mut holders) = (Vec::new(), BTreeMap::<String, [Vec<String>; 2]>::new());
+    let mut note_holder = |kind: usize, name: &str, holder: &User| {
+        for policy in holder.policies().names().filter(|policy| lists_all || is_named("policy", policy)) {
+            holders.entry(policy.to_owned()).or_default()[kind].push(name.to_owned());
+        }
+    };
     for (name, user) in request.users().all().iter().filter(|(_, user)| user.policies().is_managed()) {
         let (name, policies) = (String::from_utf8_lossy(name), user.policies().names().collect::<Vec<_>>());
-        if is_named("user", &name) && !policies.is_empty() {
-            by_user.push(json!({"user": name, "policies": policies}));
-        }
-        for policy in policies.into_iter().filter(|policy| lists_all || is_named("policy", policy)) {
-            users_of.entry(policy.to_owned()).or_default().push(name.to_string());
+        note_holder(0, &name, user);
+        if is_named("user", &name) {
+            let inherited = group_mappings(&|group| user.policies().groups().any(|own| own == group));
+            if !policies.is_empty() || !inherited.is_empty() {
+                let policies = (!policies.is_empty()).then_some(policies);
+                by_user.push(json!({"user": name, "policies": policies, "memberOfMappings": inherited}));
+            }
         }
     }
-    let by_policy: Vec<Value> =
-        users_of.iter().map(|(policy, users)| json!({"policy": policy, "users": users})).collect();
-    request.encrypt(&json!({"timestamp": now(), "userMappings": by_user, "policyMappings": by_policy})).await
+    for (name, group) in &groups {
+        note_holder(1, name, group);
+    }
+    let listed = |names: &[String]| (!names.is_empty()).then(|| names.to_vec());
+    let by_policy: Vec<Value> = holders
+        .iter()
+        .map(|(policy, [users, groups])| json!({"policy": policy, "users": listed(users), "groups": listed(groups)}))
+        .collect();
+    let by_group = group_mappings(&|group| is_named("group", group));
+    let mappings =
+        json!({"timestamp": now(), "userMappings": by_user, "groupMappings": by_group, "policyMappings": by_policy});
+    request.encrypt(&mappings).await
+}
+
+/// A user or a group, and its name as an ACL user.
+fn holder(request: &AdminRequest<'_>, name: &str, is_group: bool) -> S3Result<(Arc<User>, String)> {
+    Ok(if is_group {
+        (groups::find(request, name)?, groups::user_name(name))
+    } else {
+        (request.user(name)?, name.to_owned())
+    })
 }
 
 /// Attaches and detaches policies with one command. Each has its own rule, so concurrent requests do not undo each other.
@@ -68,36 +99,34 @@ async fn apply(request: &AdminRequest<'_>, user: &str, attached: &[&str], detach
     attached.iter().try_for_each(|name| document(request, name).map(drop))?;
     let removals = detached.iter().map(|name| format!("s3-nopolicy={name}"));
     let rules: Vec<String> = removals.chain(attached.iter().map(|name| format!("s3-policy={name}"))).collect();
-    let args = ["ACL", "SETUSER", user, "s3-user"].into_iter().chain(rules.iter().map(String::as_str));
+    let mark = (!user.starts_with(GROUP_USER_PREFIX)).then_some("s3-user");
+    let args = ["ACL", "SETUSER", user].into_iter().chain(mark).chain(rules.iter().map(String::as_str));
     request.run(&args.collect::<Vec<_>>()).await
 }
 
 /// `mc admin policy attach` and `detach`.
 pub(super) async fn change(request: &AdminRequest<'_>, attaches: bool) -> S3Result<Vec<u8>> {
     let body = request.decrypt().await?;
-    if body["group"].as_str().is_some_and(|group| !group.is_empty()) {
-        return Err(no_groups());
-    }
-    let name = body["user"].as_str().unwrap_or_default();
-    let user = request.user(name)?;
+    let (user, name) = match ["user", "group"].map(|member| body[member].as_str().unwrap_or_default()) {
+        [user, ""] => holder(request, user, false)?,
+        ["", group] => holder(request, group, true)?,
+        _ => return Err(bad_request(INVALID, "name either a user or a group")),
+    };
     let named: BTreeSet<&str> = elements(&body["policies"]).iter().filter_map(Value::as_str).collect();
     let changed: Vec<&str> = named.into_iter().filter(|one| user.policies().has(one.as_bytes()) != attaches).collect();
     if changed.is_empty() {
         return Err(bad_request("XMinioAdminPolicyChangeAlreadyApplied", "the policy change is already in effect"));
     }
     let (attached, detached) = if attaches { (&changed[..], &[][..]) } else { (&[][..], &changed[..]) };
-    apply(request, name, attached, detached).await?;
+    apply(request, &name, attached, detached).await?;
     let member = if attaches { "policiesAttached" } else { "policiesDetached" };
     request.encrypt(&json!({member: changed, "updatedAt": now()})).await
 }
 
-/// `mc admin policy set` of earlier releases, which replaces all policies of a user.
+/// `mc admin policy set` of earlier releases, which replaces all policies of a user or a group.
 pub(super) async fn replace(request: &AdminRequest<'_>) -> S3Result<Vec<u8>> {
-    if request.query.get("isGroup") == Some("true") {
-        return Err(no_groups());
-    }
-    let name = request.parameter("userOrGroup")?;
-    let user = request.user(name)?;
+    let (user, name) =
+        holder(request, request.parameter("userOrGroup")?, request.query.get("isGroup") == Some("true"))?;
     let named = request.parameter("policyName")?.split(',').map(str::trim).filter(|one| !one.is_empty());
-    apply(request, name, &named.collect::<Vec<_>>(), &user.policies().names().collect::<Vec<_>>()).await
+    apply(request, &name, &named.collect::<Vec<_>>(), &user.policies().names().collect::<Vec<_>>()).await
 }

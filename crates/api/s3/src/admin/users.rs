@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use service::executor::root;
 
 /// The ACL rule for a status.
-fn rule_of(status: &str) -> S3Result<&'static str> {
+pub(super) fn rule_of(status: &str) -> S3Result<&'static str> {
     match status {
         "enabled" => Ok("on"),
         "disabled" => Ok("off"),
-        _ => Err(bad_request(INVALID, "the status of a user is enabled or disabled")),
+        _ => Err(bad_request(INVALID, "the status of a user or a group is enabled or disabled")),
     }
 }
 
@@ -58,9 +58,14 @@ fn ensure_other(request: &AdminRequest<'_>, name: &str) -> S3Result<()> {
     Ok(())
 }
 
+pub(super) fn status_of(user: &User) -> &'static str {
+    if user.is_enabled() { "enabled" } else { "disabled" }
+}
+
 fn describe(user: &User) -> Value {
     let policies: Vec<&str> = user.policies().names().collect();
-    json!({"policyName": policies.join(","), "status": if user.is_enabled() { "enabled" } else { "disabled" }})
+    let groups: Vec<&str> = user.policies().groups().collect();
+    json!({"policyName": policies.join(","), "status": status_of(user), "memberOf": groups})
 }
 
 pub(super) fn get(request: &AdminRequest<'_>) -> S3Result<Vec<u8>> {

@@ -9,7 +9,7 @@ use super::actions::{Access, Actions};
 use super::condition::Peer;
 use super::decision::{Decision, Policy};
 use crate::blobs::config::{Cache, parse_cached};
-use engine::acl::{Account, User, Users};
+use engine::acl::{Account, GROUP_USER_PREFIX, User, Users};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,9 +54,19 @@ pub fn document_names(users: &Users) -> BTreeSet<Vec<u8>> {
     BUILT_IN.iter().map(|(name, _)| name.as_bytes().to_vec()).chain(users.policies().names()).collect()
 }
 
-/// The documents of the policies that apply to a user. `None` stands for one that is missing.
+/// The documents of the policies that apply to a user, with those of its groups. `None` stands for a missing policy or group.
 pub fn documents_of(users: &Users, user: &User) -> Vec<Option<Arc<[u8]>>> {
-    user.policies().names().map(|name| find_document(users, name.as_bytes())).collect()
+    let attached_to =
+        |user: &User| user.policies().names().map(|name| find_document(users, name.as_bytes())).collect::<Vec<_>>();
+    let mut documents = attached_to(user);
+    for name in user.policies().groups() {
+        match users.find(format!("{GROUP_USER_PREFIX}{name}").as_bytes()).map(|account| account.user()) {
+            Some(group) if group.is_enabled() => documents.extend(attached_to(&group)),
+            Some(_) => {}
+            None => documents.push(None),
+        }
+    }
+    documents
 }
 
 /// A user with its connection.
