@@ -273,6 +273,16 @@ def test_the_id_of_a_user_is_its_name(server):
     assert [error_of(s3.put_object, Bucket="other", Key=f"{name}/a") for name in (user, "else")] == [None, DENIED]
 
 
+def test_a_condition_tests_the_name_of_the_user(server):
+    for condition, expected in [
+        ({"StringLike": {"aws:username": "user.*"}}, "get"),
+        ({"StringEquals": {"aws:username": "else"}}, ""),
+        ({"StringNotEquals": {"aws:userid": "else"}}, "get"),
+        ({"Null": {"aws:username": "true"}}, ""),
+    ]:
+        assert abilities(user_with(server, allow("GetObject", "box/*", Condition=condition))[1]) == expected, condition
+
+
 def test_null_tests_whether_a_listing_has_a_prefix(server):
     for is_null, expected in (("true", [None, DENIED]), (False, [DENIED, None])):
         _, s3 = user_with(server, allow("ListBucket", "box", Condition={"Null": {"s3:prefix": is_null}}))

@@ -1,4 +1,4 @@
-//! The conditions of a statement: on the prefix and delimiter of a listing, on the client's connection, and on the referring page.
+//! The conditions of a statement: on the prefix and delimiter of a listing, on the user and its connection, and on the referring page.
 //!
 //! Source: AWS IAM User Guide, "Condition operators".
 
@@ -35,6 +35,7 @@ enum Test {
     SourceIp(Vec<Network>),
     SecureTransport(Vec<bool>),
     Referer(Vec<Pattern>),
+    User(Vec<Pattern>),
     /// Whether the request lacks the key.
     Null(Key, Vec<bool>),
 }
@@ -47,6 +48,7 @@ enum Key {
     SourceIp,
     SecureTransport,
     Referer,
+    User,
 }
 
 /// A range of addresses in CIDR notation.
@@ -104,6 +106,8 @@ impl Test {
             }
             ("Bool" | "StringEquals", "aws:securetransport") => booleans().map(Test::SecureTransport),
             ("StringEquals" | "StringLike", "aws:referer") => Result::map(patterns(), Test::Referer),
+            ("StringEquals" | "StringLike", "aws:username" | "aws:userid") => Result::map(patterns(), Test::User),
+            ("Null", "aws:username" | "aws:userid") => Ok(Test::Null(Key::User, booleans()?)),
             ("Null", "s3:prefix") => Ok(Test::Null(Key::Prefix, booleans()?)),
             ("Null", "s3:delimiter") => Ok(Test::Null(Key::Delimiter, booleans()?)),
             ("Null", "aws:sourceip") => Ok(Test::Null(Key::SourceIp, booleans()?)),
@@ -146,7 +150,7 @@ impl Condition {
         match &self.test {
             Test::Prefix(patterns) | Test::Delimiter(patterns) => patterns.iter().any(Pattern::has_user_id),
             Test::SourceIp(_) | Test::SecureTransport(_) => false,
-            Test::Referer(_) | Test::Null(..) => true,
+            Test::Referer(_) | Test::User(_) | Test::Null(..) => true,
         }
     }
 
@@ -164,12 +168,14 @@ impl Condition {
             Test::SourceIp(networks) => peer.address.map(|address| networks.iter().any(|one| one.contains(address))),
             Test::SecureTransport(values) => Some(values.contains(&peer.is_secure)),
             Test::Referer(patterns) => peer.referer.map(|text| any_matches(patterns, text)),
+            Test::User(patterns) => user.map(|name| any_matches(patterns, name)),
             Test::Null(key, values) => Some(values.contains(&match key {
                 Key::Prefix => access.prefix.is_none_or(<[u8]>::is_empty),
                 Key::Delimiter => access.delimiter.is_none(),
                 Key::SourceIp => peer.address.is_none(),
                 Key::SecureTransport => false,
                 Key::Referer => peer.referer.is_none(),
+                Key::User => user.is_none(),
             })),
         };
         matches.map_or(self.holds_if_absent, |matches| matches != self.is_negated)

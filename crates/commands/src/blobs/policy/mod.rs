@@ -63,7 +63,7 @@ pub(super) fn ensure_available(call: &Call<'_>) -> Result<(), Error> {
 pub(super) fn ensure_service_accounts(call: &Call<'_>) -> Result<(), Error> {
     const LATER: Error = Error::at(
         Limit::Feature,
-        "ERR service accounts, and policies with Null, aws:Referer or aws:userid are available after `larder cluster upgrade`",
+        "ERR service accounts, and policies with Null, aws:Referer, aws:userid or a condition on aws:username are available after `larder cluster upgrade`",
     );
     if call.host.has_service_accounts() { Ok(()) } else { Err(LATER) }
 }
