@@ -74,6 +74,7 @@ TABLE = {
         HSTRLEN hash f; HVALS hash; HEXPIRETIME hash FIELDS 1 t; HPEXPIRETIME hash FIELDS 1 t; HPTTL hash FIELDS 1 t
         HTTL hash FIELDS 1 t
         LINDEX list 0; LLEN list; LPOS list m; LRANGE list 0 -1
+        SDIFFCARD 1 set; SUNIONCARD 1 set
         SCARD set; SDIFF set; SINTER set; SINTERCARD 1 set; SISMEMBER set m; SMEMBERS set; SMISMEMBER set m
         SRANDMEMBER set; SSCAN set 0; SUNION others set
         ZCARD zset; ZCOUNT zset 0 9; ZDIFF 1 zset; ZINTER 1 zset; ZINTERCARD 1 zset; ZLEXCOUNT zset - +; ZMSCORE zset m

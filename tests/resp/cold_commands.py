@@ -100,6 +100,7 @@ SET = Type(
         COPY + "+*SPOP c 100000000; EXISTS c",
         "*SINTER k small; *SDIFF small k; SINTERSTORE to k small",
         COPY + "SINTERCARD 2 k c; SREM c @60; SDIFFSTORE to k c; *SDIFF k c",
+        "!SDIFFCARD 2 k small; SUNIONCARD 2 k small",
         COPY + "+*SINTER k c",
         "+*SUNION k small",
         "+SUNIONSTORE to k small; SISMEMBER to @77",

@@ -4,7 +4,7 @@
 //!
 //! Deliberately not here: commands on a single set (`members.rs`, `random.rs`).
 //!
-//! Source: behaviour of Valkey 9.1 `t_set.c`.
+//! Source: behaviour of Valkey 9.1 `t_set.c`, and the command reference of Redis 8.10 for SDIFFCARD and SUNIONCARD.
 
 use crate::sets::members::READ;
 use base::codec::{put_bytes, put_varint};
@@ -39,6 +39,15 @@ const STORE: Spec = Spec {
     ..MAKE
 };
 
+const COUNT: Spec = Spec {
+    arity: Arity::AtLeast(3),
+    flags: Flags::READONLY.and(Flags::MOVABLEKEYS),
+    keys: Keys::Counted { count_at: 1, also: 0, step: 1 },
+    since: "8.10.0",
+    syntax: "numkeys key [key ...] [LIMIT limit]",
+    ..MAKE
+};
+
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
     Spec {
@@ -46,6 +55,12 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Returns the members that only the first set has.",
         handler: |call| reply_made(call, SetOperation::Diff),
         ..MAKE
+    },
+    Spec {
+        name: "sdiffcard",
+        summary: "Returns how many members only the first set has, up to a limit.",
+        handler: |call| count_made(call, SetOperation::Diff),
+        ..COUNT
     },
     Spec {
         name: "sdiffstore",
@@ -63,15 +78,11 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "sintercard",
-        arity: Arity::AtLeast(3),
-        flags: Flags::READONLY.and(Flags::MOVABLEKEYS),
-        keys: Keys::Counted { count_at: 1, also: 0, step: 1 },
         since: "7.0.0",
         complexity: "O(N*M) for N members in the smallest of M sets",
         summary: "Returns how many members all sets have, up to a limit.",
-        syntax: "numkeys key [key ...] [LIMIT limit]",
-        handler: count_intersection,
-        ..MAKE
+        handler: |call| count_made(call, SetOperation::Inter),
+        ..COUNT
     },
     Spec {
         name: "sinterstore",
@@ -86,6 +97,13 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Returns the members that any of the sets has.",
         handler: |call| reply_made(call, SetOperation::Union),
         ..MAKE
+    },
+    Spec {
+        name: "sunioncard",
+        summary: "Returns how many different members the sets have, up to a limit.",
+        syntax: "numkeys key [key ...] [APPROX] [LIMIT limit]",
+        handler: |call| count_made(call, SetOperation::Union),
+        ..COUNT
     },
     Spec {
         name: "sunionstore",
@@ -229,31 +247,37 @@ fn store_made(call: &mut Call<'_>, operation: SetOperation, event: &'static str)
     Ok(Flow::Done)
 }
 
-/// Parses the options of SINTERCARD from argument `index` on. Returns the number of members at which to stop; 0 means
+/// Parses the options of a count from argument `option` on. Returns the number of members at which to stop; 0 means
 /// no limit.
-fn limit(call: &Call<'_>, index: usize) -> Result<usize, Error> {
+fn limit(call: &Call<'_>, mut option: usize, operation: SetOperation) -> Result<usize, Error> {
     let mut limit = 0;
-    for option in (index..call.arg_count()).step_by(2) {
+    while option < call.arg_count() {
+        // APPROX allows an estimate. The exact count needs no more memory than is free, so it serves as one.
+        if operation == SetOperation::Union && call.is_word(option, "APPROX") {
+            option += 1;
+            continue;
+        }
         if !call.is_word(option, "LIMIT") || option + 1 == call.arg_count() {
             return Err(Error::Syntax);
         }
         let number = call.integer(option + 1).ok().and_then(|number| usize::try_from(number).ok());
         limit = number.ok_or(Error::text("ERR LIMIT can't be negative"))?;
+        option += 2;
     }
     Ok(limit)
 }
 
-fn count_intersection(call: &mut Call<'_>) -> Result<Flow, Error> {
+fn count_made(call: &mut Call<'_>, operation: SetOperation) -> Result<Flow, Error> {
     let key_count = base::number::parse_i64(call.arg(1)).and_then(|count| usize::try_from(count).ok());
     let key_count = key_count.filter(|count| 0 < *count).ok_or(Error::text("ERR numkeys should be greater than 0"))?;
     if call.arg_count() - 2 < key_count {
         return Err(Error::text("ERR Number of keys can't be greater than number of args"));
     }
-    let limit = limit(call, 2 + key_count)?;
+    let limit = limit(call, 2 + key_count, operation)?;
     let keys = call.args.skip(2).iter().take(key_count);
-    look_up(call, keys.clone(), SetOperation::Inter)?;
+    look_up(call, keys.clone(), operation)?;
     let mut count = 0;
-    let _ = each_of_intersection(&call.tx.sets(keys), &mut |_| {
+    let _ = each_of(operation, &call.tx.sets(keys), &mut |_| {
         count += 1;
         if count == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });

@@ -32,6 +32,8 @@ const TEMPLATES: [&[&str]; 6] = [
         "SCARD k",
         "HUSTDB STAT k",
         "SINTERCARD 2 k {k}2",
+        "SDIFFCARD 2 k {k}2",
+        "SUNIONCARD 2 k {k}2",
         "*SDIFF k {k}2",
         "*SUNION {k}2 k",
         "*SRANDMEMBER k 10000",

@@ -80,7 +80,9 @@ fn find_rule<'v>(value: &'v [u8], prefix: &[u8]) -> Option<&'v [u8]> {
 fn first_reader(name: &[u8]) -> Option<(&'static str, Features)> {
     // Every release accepts a name with a dot, as that of a module's command.
     let number = table().number_of_name(name).filter(|_| !name.contains(&b'.'))?;
-    match table().by_number(number).since.strip_prefix("larder ")? {
+    let since = table().by_number(number).since;
+    // No release before 0.4 has a command of Redis 8.10.
+    match since.strip_prefix("larder ").or((since == "8.10.0").then_some("0.4"))? {
         "0.1" => None,
         "0.2" => Some(("0.2", Features::JSON_BLOOM)),
         "0.3" => Some(("0.3", Features::RECEIPTS)),
