@@ -34,6 +34,7 @@ TAKERS = {
     "brpop": ("BRPOP @ 0", "RPUSH @ element"),
     "blmpop": ("BLMPOP 0 1 @ LEFT", "RPUSH @ element"),
     "blmove": ("BLMOVE @ @-target LEFT LEFT 0", "RPUSH @ element"),
+    "blmovem": ("BLMOVEM @ @-target LEFT LEFT 0 COUNT 2 BULK", "RPUSH @ element"),
     "brpoplpush": ("BRPOPLPUSH @ @-target 0", "RPUSH @ element"),
     "bzpopmin": ("BZPOPMIN @ 0", "ZADD @ 1 element"),
     "bzpopmax": ("BZPOPMAX @ 0", "ZADD @ 1 element"),

@@ -114,6 +114,7 @@ TABLE = {
         HPERSIST hash FIELDS 1 t; HPEXPIRE hash 9000000 FIELDS 1 f; HPEXPIREAT hash 9000000000000 FIELDS 1 f
         HSET hash f x; HSETEX hash FIELDS 1 f x; HSETNX hash x x
         BLMOVE list others LEFT LEFT 1; BLMPOP 1 1 list LEFT; BLPOP list 1; BRPOP list 1; BRPOPLPUSH list others 1
+        BLMOVEM list others LEFT LEFT 1; LMOVEM list others LEFT LEFT; LMOVEM otherlist list LEFT LEFT COUNT 2 BULK
         LINSERT list BEFORE m x; LMOVE list others LEFT LEFT; LMOVE otherlist list LEFT LEFT; LMPOP 1 list LEFT
         LPOP list; LPUSH list x; LPUSHX list x; LREM list 0 m; LSET list 0 x; LTRIM list 0 0; RPOP list
         RPOPLPUSH list others; RPUSH list x; RPUSHX list x

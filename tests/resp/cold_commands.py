@@ -160,6 +160,7 @@ LIST = Type(
         "LRANGE k 0 -1",
         "LPOP k 3; RPOP k 3; LMPOP 1 k LEFT COUNT 3; BLPOP k 0; BRPOP k 0; BLMPOP 0 1 k RIGHT COUNT 3",
         "LMOVE k k LEFT RIGHT; BLMOVE k small RIGHT LEFT 0; RPOPLPUSH k k; BRPOPLPUSH k small 0",
+        "!" + COPY + "LMOVEM c c LEFT LEFT COUNT 9 OBO; BLMOVEM c to RIGHT LEFT 0 EXACTLY 9 BULK",
         COPY + "+LPOP c #90; LLEN c",
         COPY + "LTRIM c #45 #46; LRANGE c 0 -1",
         "SORT k ALPHA LIMIT 10 5; SORT_RO k BY nosort LIMIT 0 5",

@@ -7,6 +7,7 @@ use engine::Keys;
 use engine::route::Dispatch;
 use engine::run::Resolved;
 use wire::args::Args;
+use wire::value::Value;
 
 /// A command with one key.
 #[derive(Clone)]
@@ -80,23 +81,58 @@ pub fn join(mut replies: Vec<Vec<u8>>) -> Vec<u8> {
     }
 }
 
+/// The arguments that the chosen commands take from the replies to the probes.
+#[derive(Default)]
+pub struct Findings {
+    /// The elements that a move takes, in the order that they will have in its target.
+    moved: Vec<Value>,
+}
+
+impl Findings {
+    /// Decodes them.
+    pub fn of(dispatch: Dispatch, replies: &[Vec<u8>]) -> Findings {
+        match dispatch {
+            Dispatch::ListMove if !is_nothing(&replies[0]) && !is_error(&replies[0]) => {
+                match Value::of_reply(&replies[0]) {
+                    Value::Array(moved) => Findings { moved },
+                    element => Findings { moved: vec![element] },
+                }
+            }
+            _ => Findings::default(),
+        }
+    }
+}
+
+/// The push and the pop that replace a move between two lists.
+fn list_move<'s>(args: &Args<'s>, moved: &'s [Value]) -> Vec<Single<'s>> {
+    let is_left = |at: usize| if args.count() < 5 { at == 4 } else { args.at(at).eq_ignore_ascii_case(b"LEFT") };
+    let (mut pushed, mut popped) = (vec![args.at(2)], vec![args.at(1)]);
+    pushed.extend(moved.iter().filter_map(Value::as_bytes));
+    if is_left(4) {
+        pushed[1..].reverse();
+    }
+    if 1 < moved.len() {
+        // The arguments of LMOVEM end with the count and the order.
+        popped.push(args.at(args.count() - 2));
+    }
+    vec![
+        single(if is_left(4) { "lpush" } else { "rpush" }, &pushed),
+        single(if is_left(3) { "lpop" } else { "rpop" }, &popped),
+    ]
+}
+
 /// Decides by the replies to the probes which commands run. Also returns the reply, unless it is theirs.
 pub fn choose<'s>(
     dispatch: Dispatch,
     args: &Args<'s>,
     probes: Vec<Single<'s>>,
     mut replies: Vec<Vec<u8>>,
-    element: Option<&'s [u8]>,
+    findings: &'s Findings,
 ) -> (Vec<Single<'s>>, Option<Vec<u8>>) {
     let error = replies.iter().position(|reply| is_error(reply));
-    let (writes, index) = match (dispatch, error, element) {
-        (Dispatch::ListMove, _, None) => (Vec::new(), 0),
-        (Dispatch::ListMove, None, Some(element)) => {
-            let is_left =
-                |at: usize| if args.count() < 5 { at == 4 } else { args.at(at).eq_ignore_ascii_case(b"LEFT") };
-            let push = single(if is_left(4) { "lpush" } else { "rpush" }, &[args.at(2), element]);
-            (vec![push, single(if is_left(3) { "lpop" } else { "rpop" }, &[args.at(1)])], 0)
-        }
+    let (writes, index) = match (dispatch, error, &findings.moved[..]) {
+        (Dispatch::ListMove, _, []) => (Vec::new(), 0),
+        (Dispatch::ListMove, None, moved) => (list_move(args, moved), 0),
         (Dispatch::SetMove, ..) if replies[0] == b":0\r\n" => (Vec::new(), 0),
         (Dispatch::SetMove, None, _) if replies[2] == b":0\r\n" => (Vec::new(), 2),
         (Dispatch::SetMove, None, _) => {

@@ -89,7 +89,7 @@ pub static COMMANDS: &[Spec] = &[
     },
 ];
 
-fn wait_for(timeout_ms: u64) -> Wait<'static> {
+pub(crate) fn wait_for(timeout_ms: u64) -> Wait<'static> {
     Wait { wanted: WakeWhen::has(Kind::List), timeout_ms, replaced: &[] }
 }
 

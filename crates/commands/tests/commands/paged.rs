@@ -80,6 +80,8 @@ const TEMPLATES: [&[&str]; 6] = [
         "LRANGE k index index",
         "LTRIM k count -2",
         "LMOVE k k LEFT RIGHT",
+        "LMOVEM k k RIGHT LEFT COUNT 70 BULK",
+        "LMOVEM k k LEFT LEFT EXACTLY 9 OBO",
         "SORT k ALPHA LIMIT 0 5",
     ],
     &[

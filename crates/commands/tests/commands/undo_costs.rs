@@ -192,6 +192,8 @@ const LISTS: Subject = Subject {
         "blmpop 0 1 k right",
         "lmove k k left right",
         "blmove k other left right 0",
+        "lmovem k k left left count 2 obo",
+        "blmovem k other left right 0 exactly 2 bulk",
         "rpoplpush k other",
         "brpoplpush k k 0",
         "lset k 50 #",

@@ -21,7 +21,7 @@ pub(super) enum Target {
     Shards(DbId),
     /// The same, on copies of all keys of its transaction.
     Copies(DbId),
-    /// LMOVE or RPOPLPUSH between slots.
+    /// LMOVE, LMOVEM or RPOPLPUSH between slots.
     ListMove(DbId),
     /// SMOVE between slots.
     SetMove(DbId),

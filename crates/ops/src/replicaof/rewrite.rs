@@ -4,7 +4,7 @@
 
 use super::link::{PrimaryConnection, Stop};
 use base::DbId;
-use base::number::parse_u64;
+use base::number::{parse_i64, parse_u64};
 use engine::run::Resolved;
 use wire::args::Args;
 use wire::value::Value;
@@ -21,7 +21,7 @@ pub(super) fn set_move(db: DbId, args: &Args<'_>) -> Rewritten {
     (db, vec![command(&[b"SREM", args.at(1), args.at(3)]), command(&[b"SADD", args.at(2), args.at(3)])])
 }
 
-/// LMOVE or RPOPLPUSH.
+/// LMOVE, LMOVEM or RPOPLPUSH. A primary sends them only if the source has enough elements.
 pub(super) fn list_move(
     link: &PrimaryConnection<'_>,
     db: DbId,
@@ -29,12 +29,28 @@ pub(super) fn list_move(
 ) -> Result<Result<Rewritten, String>, Stop> {
     let is_left =
         |index, otherwise| if 5 <= args.count() { args.at(index).eq_ignore_ascii_case(b"left") } else { otherwise };
-    let (index, pop): (&[u8], &[u8]) = if is_left(3, false) { (b"0", b"LPOP") } else { (b"-1", b"RPOP") };
-    let push: &[u8] = if is_left(4, true) { b"LPUSH" } else { b"RPUSH" };
-    let moved = |element: &[u8]| vec![command(&[pop, args.at(1)]), command(&[push, args.at(2), element])];
-    Ok(link
-        .query(db, &[b"LINDEX", args.at(1), index])?
-        .map(|element| (db, element.as_bytes().map_or_else(Vec::new, moved))))
+    let (is_from_left, is_to_left) = (is_left(3, false), is_left(4, true));
+    let Some(count) = args.nth(6).map_or(Some(1), parse_i64).filter(|count| 0 < *count) else {
+        return Ok(Err("its count is not a positive number".to_owned()));
+    };
+    let (first, last) = if is_from_left { (0, count - 1) } else { (-count, -1) };
+    let pop: &[u8] = if is_from_left { b"LPOP" } else { b"RPOP" };
+    let push: &[u8] = if is_to_left { b"LPUSH" } else { b"RPUSH" };
+    // OBO pushes the elements as they are popped. Otherwise they keep their order in the target.
+    let is_one_by_one = args.nth(7).is_some_and(|order| order.eq_ignore_ascii_case(b"obo"));
+    let pushes_last_first = if is_one_by_one { !is_from_left } else { is_to_left };
+    let moved = |range: Value| {
+        let Value::Array(range) = range else { return Vec::new() };
+        let mut pushed = vec![push, args.at(2)];
+        pushed.extend(range.iter().filter_map(Value::as_bytes));
+        if pushes_last_first {
+            pushed[2..].reverse();
+        }
+        let popped = command(&[pop, args.at(1), range.len().to_string().as_bytes()]);
+        if range.is_empty() { Vec::new() } else { vec![popped, command(&pushed)] }
+    };
+    let range = link.query(db, &[b"LRANGE", args.at(1), first.to_string().as_bytes(), last.to_string().as_bytes()])?;
+    Ok(range.map(|range| (db, moved(range))))
 }
 
 /// MOVE, or COPY with DB. A primary sends these only if they have succeeded, so the first transaction may be repeated.

@@ -4,7 +4,7 @@
 
 use super::relay::conclude;
 use crate::division::Division;
-use crate::probes::{Single, choose, join, probes_of};
+use crate::probes::{Findings, Single, choose, join, probes_of};
 use engine::route::Dispatch;
 use engine::run::Resolved;
 use engine::{Call, Error, Flow};
@@ -60,15 +60,15 @@ fn run_probed<'c>(call: &mut Call<'c>, resolved: &Resolved, probes: Vec<Single<'
         singles.iter().map(|single| run_part(call, single.name, &single.args, are_probes)).collect()
     };
     let replies = run_all(&probes, true)?;
-    let element = replies[0].starts_with(b"$").then(|| Value::of_reply(&replies[0]));
-    let (writes, reply) = choose(dispatch, &args, probes, replies, element.as_ref().and_then(Value::as_bytes));
+    let findings = Findings::of(dispatch, &replies);
+    let (writes, reply) = choose(dispatch, &args, probes, replies, &findings);
     let written = run_all(&writes, false)?;
     let reply = reply.unwrap_or_else(|| join(written));
     // A probe that would block replies with its timeout.
     match dispatch {
         _ if !reply.starts_with(b":") => return conclude(call, &reply, None),
         Dispatch::SetMove => call.reply.raw(&reply),
-        Dispatch::ListMove => call.reply.null(),
+        Dispatch::ListMove if resolved.spec.name != "blmovem" => call.reply.null(),
         _ => call.reply.null_array(),
     }
     Ok(Flow::Done)

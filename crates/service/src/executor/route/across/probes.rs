@@ -15,7 +15,6 @@ use crate::Server;
 use crate::executor::calls::ranges_of;
 use crate::executor::route::Dispatcher;
 use crate::executor::route::calls::{NO_SHARD, Retries};
-use crate::executor::route::replies::decode;
 use crate::executor::route::streams::LastIds;
 use crate::executor::route::transaction::Reach;
 use crate::socket::End;
@@ -28,7 +27,7 @@ use engine::run::Resolved;
 use engine::{Error, Flags};
 use futures_util::future::select_all;
 use routing::call::{Call, Outcome};
-use routing::probes::{Single, choose, is_error, join, probes_of};
+use routing::probes::{Findings, Single, choose, is_error, join, probes_of};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,9 +83,8 @@ impl Attempt<'_> {
         let mut coordinator = self.begin();
         coordinator.lock_all(self).await.map_err(|outcome| self.failure(outcome))?;
         let replies = self.take_replies(places).ok_or(Failed::Unknown)?;
-        let element = Some(&replies[0]).filter(|reply| reply.starts_with(b"$")).and_then(|reply| decode(reply).ok());
-        let (writes, reply) =
-            choose(dispatch, args, probes, replies, element.as_ref().and_then(|value| value.as_bytes()));
+        let findings = Findings::of(dispatch, &replies);
+        let (writes, reply) = choose(dispatch, args, probes, replies, &findings);
         self.clear_work();
         let places = self.add_singles(&writes, Flags::WRITE);
         self.commit(coordinator).await?;
@@ -102,6 +100,12 @@ impl Attempt<'_> {
 async fn await_turn(server: &Server, db: DbId, probes: &[Single<'_>]) -> OwnedMutexGuard<()> {
     let mut keys: Vec<Vec<u8>> = probes.iter().map(|probe| probe.key.to_vec()).collect();
     keys.sort_unstable();
+    // A client that waits for an exact number of elements must not hold up those that need fewer.
+    if let ("blmovem", [.., selector, count, _]) = (probes[0].name, &probes[0].args[..])
+        && selector.eq_ignore_ascii_case(b"EXACTLY")
+    {
+        keys.push(count.to_vec());
+    }
     let queue = {
         let mut queues = server.shards().blocked.lock();
         if queues.len() == queues.capacity() {
