@@ -96,6 +96,7 @@ pub mod receipts;
 pub mod record_size;
 pub mod redact;
 pub(crate) mod repair;
+pub mod reply_budget;
 mod reserve;
 pub mod role;
 pub mod room;

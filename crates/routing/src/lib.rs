@@ -8,6 +8,7 @@
 //! | `cursor.rs` | follows a cursor through the shards |
 //! | `merge.rs` | merges the replies of several shards |
 //! | `probes.rs` | rewrites pops, moves and reads of streams as commands with one key |
+//! | `stream_limits.rs` | divides MAXCOUNT and MAXSIZE among the streams of a read |
 //! | `remote/` | lets work on copies use large keys without copying them |
 //! | `written.rs` | the shards that WAIT covers |
 //! | `call.rs` | the commands that one node has another run, and their answer |
@@ -32,6 +33,7 @@ pub mod probes;
 pub mod remote;
 pub mod site;
 pub mod step;
+mod stream_limits;
 pub mod ticket;
 pub mod written;
 

@@ -3,11 +3,15 @@
 //! A *probe* is the command itself with one key, and takes nothing ([`Session::probes`](engine::Session::probes)). So the
 //! command's own handler checks its arguments.
 
+use crate::stream_limits::{Portion, portions_of};
 use engine::Keys;
 use engine::route::Dispatch;
 use engine::run::Resolved;
 use wire::args::Args;
 use wire::value::Value;
+
+/// The length of the header of an array or a map with one element.
+pub(crate) const HEAD_BYTES: usize = "*1\r\n".len();
 
 /// A command with one key.
 #[derive(Clone)]
@@ -61,13 +65,12 @@ pub fn is_error(reply: &[u8]) -> bool {
 }
 
 /// Whether the reply to a probe is a null or a timeout.
-fn is_nothing(reply: &[u8]) -> bool {
+pub(crate) fn is_nothing(reply: &[u8]) -> bool {
     matches!(reply, [b':' | b'_', ..] | [b'*' | b'$', b'-', ..])
 }
 
 /// Joins the replies for single streams, each an array or a map with one element. Other commands have one reply.
 pub fn join(mut replies: Vec<Vec<u8>>) -> Vec<u8> {
-    const HEAD_BYTES: usize = "*1\r\n".len();
     let found: Vec<usize> = (0..replies.len()).filter(|index| !is_nothing(&replies[*index])).collect();
     match (replies.iter().position(|reply| is_error(reply)), &found[..]) {
         (Some(index), _) | (None, &[index]) => replies.swap_remove(index),
@@ -81,23 +84,32 @@ pub fn join(mut replies: Vec<Vec<u8>>) -> Vec<u8> {
     }
 }
 
+/// Joins the replies to the probes of XREAD, within its limits.
+pub fn join_reads(probes: &[Single<'_>], replies: Vec<Vec<u8>>) -> Vec<u8> {
+    let Some(portions) = portions_of(probes, &replies) else { return join(replies) };
+    join(replies.into_iter().zip(portions).filter_map(|(reply, portion)| Some(portion?.cut(&reply))).collect())
+}
+
 /// The arguments that the chosen commands take from the replies to the probes.
 #[derive(Default)]
 pub struct Findings {
     /// The elements that a move takes, in the order that they will have in its target.
     moved: Vec<Value>,
+    /// What XREADGROUP with limits takes from each stream.
+    portions: Option<Vec<Option<Portion>>>,
 }
 
 impl Findings {
     /// Decodes them.
-    pub fn of(dispatch: Dispatch, replies: &[Vec<u8>]) -> Findings {
+    pub fn of(dispatch: Dispatch, probes: &[Single<'_>], replies: &[Vec<u8>]) -> Findings {
         match dispatch {
             Dispatch::ListMove if !is_nothing(&replies[0]) && !is_error(&replies[0]) => {
                 match Value::of_reply(&replies[0]) {
-                    Value::Array(moved) => Findings { moved },
-                    element => Findings { moved: vec![element] },
+                    Value::Array(moved) => Findings { moved, portions: None },
+                    element => Findings { moved: vec![element], portions: None },
                 }
             }
+            Dispatch::GroupRead => Findings { moved: Vec::new(), portions: portions_of(probes, replies) },
             _ => Findings::default(),
         }
     }
@@ -129,6 +141,10 @@ pub fn choose<'s>(
     mut replies: Vec<Vec<u8>>,
     findings: &'s Findings,
 ) -> (Vec<Single<'s>>, Option<Vec<u8>>) {
+    if let Some(portions) = &findings.portions {
+        let reads = probes.into_iter().zip(portions).filter_map(|(probe, portion)| Some(portion.as_ref()?.read(probe)));
+        return (reads.collect(), None);
+    }
     let error = replies.iter().position(|reply| is_error(reply));
     let (writes, index) = match (dispatch, error, &findings.moved[..]) {
         (Dispatch::ListMove, _, []) => (Vec::new(), 0),
@@ -154,7 +170,7 @@ pub fn choose<'s>(
                 None,
             );
         }
-        _ => return (Vec::new(), Some(join(replies))),
+        _ => return (Vec::new(), Some(join_reads(&probes, replies))),
     };
     (writes, Some(replies.swap_remove(index)))
 }

@@ -7,19 +7,22 @@
 //! With CLAIM, the consumer first takes over pending entries that have been idle long enough. Time alone makes an entry
 //! idle, so a waiting command asks to run again when the next one is due.
 //!
-//! Source: behaviour of Valkey 9.1 `t_stream.c`, and of Redis 8.8 for CLAIM.
+//! A probe with MAXCOUNT or MAXSIZE replies with the entries that it would deliver, so that its caller can divide these limits.
+//!
+//! Source: behaviour of Valkey 9.1 `t_stream.c`, and of Redis 8.8 for CLAIM. The command reference of Redis 8.10 for the limits.
 
 use crate::streams::PENDING_BYTES;
 use crate::streams::entries::WRITE;
 use crate::streams::groups::CONSUMER_CREATED;
 use crate::streams::ids::{parse_id, write_entry, write_entry_with_history, write_id};
-use crate::streams::read::{KeysAndIds, OPTIONS, ReadOptions};
+use crate::streams::read::{KeysAndIds, OPTIONS, ReadOptions, write_key};
 use crate::streams::release::next_count;
 use base::TimeMs;
 use engine::call::{Await, Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
 use engine::refuse;
+use engine::reply_budget::ReplyBudget;
 use engine::room::UNCHECKED_BYTES_MAX;
 use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Share, Spec};
@@ -50,8 +53,8 @@ pub static COMMANDS: &[Spec] = &[Spec {
     complexity: "O(M) for M entries returned; with CLAIM, plus O(P) for P pending entries",
     summary: "Returns entries of streams that no consumer of a group has received yet, or that are \
         pending for this one. With BLOCK, waits if there are none.",
-    syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] \
-        STREAMS key [key ...] id [id ...]",
+    syntax: "GROUP group consumer [COUNT count] [MAXCOUNT maxcount] [MAXSIZE maxsize] [BLOCK milliseconds] \
+        [CLAIM min-idle-time] [NOACK] STREAMS key [key ...] id [id ...]",
     handler: read,
     ..WRITE
 }];
@@ -79,11 +82,7 @@ fn parse<'a>(call: &Call<'a>) -> Result<(GroupRead<'a>, KeysAndIds<'a>), Error> 
     let (mut who, mut options, mut no_ack) = (None, ReadOptions::default(), false);
     let (mut index, mut idle_ms_min) = (1, None);
     while index + 1 < call.arg_count() {
-        if call.is_word(index, "COUNT") {
-            options.count = usize::try_from(call.integer(index + 1)?).unwrap_or(0);
-            index += 2;
-        } else if call.is_word(index, "BLOCK") {
-            options.block_ms = Some(call.block_ms(index + 1)?);
+        if options.parse_shared(call, index)? {
             index += 2;
         } else if call.is_word(index, "GROUP") && index + 2 < call.arg_count() {
             who = Some(ConsumerName { group: call.arg(index + 1), consumer: call.arg(index + 2) });
@@ -101,7 +100,7 @@ fn parse<'a>(call: &Call<'a>) -> Result<(GroupRead<'a>, KeysAndIds<'a>), Error> 
         } else if call.is_word(index, "STREAMS") {
             let wanted = KeysAndIds::parse(call.args, index + 1, "xreadgroup", '>')?;
             let who = who.ok_or(Error::text("ERR Missing GROUP option for XREADGROUP"))?;
-            return Ok((GroupRead { who, options, no_ack, idle_ms_min }, wanted));
+            return Ok((GroupRead { who, options: options.checked()?, no_ack, idle_ms_min }, wanted));
         } else {
             break;
         }
@@ -145,7 +144,8 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
         if UNCHECKED_BYTES_MAX < stream.paged_bytes(count.min(read.options.most())) {
             let later_count = stream.divide((start, StreamId::MAX)).map_or(count, |(ranks, _)| ranks.len());
             // Only the reply has the entries.
-            limit.ensure(stream.paged_bytes(count.min(later_count).min(read.options.most())) / 2)?;
+            let bytes = stream.paged_bytes(count.min(later_count).min(read.options.most()));
+            limit.ensure(bytes.min(read.options.budget.bytes) / 2)?;
         }
         let entry_count = read.options.most().min(stream.len() as usize);
         all_bytes += stream.bytes() + stream.paged_bytes(entry_count) + entry_count * PENDING_BYTES;
@@ -154,7 +154,7 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
                 || stream.top_id().is_some_and(|top| start < top)
                 || !claimable(stream, group, &read, now).is_empty()
         };
-        if call.session.probes && is_ready() && call.ends_probe() {
+        if call.session.probes && !read.options.budget.is_limited() && is_ready() && call.ends_probe() {
             return Ok(Flow::Done);
         }
         sources.push(source);
@@ -163,20 +163,17 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
     let may_refuse = call.checks_process_memory()
         && (1 == sources.len() || call.is_undoable() || budget::UNMEASURED_BYTES_MAX < all_bytes);
     let savepoint = (may_refuse && 1 < sources.len() && !call.is_undoable()).then(|| call.tx.savepoint());
-    let (mark, mut served_count) = (call.reply.mark(), 0);
+    let (mark, mut served_count, mut budget) = (call.reply.mark(), 0, read.options.budget);
     for (index, source) in sources.into_iter().enumerate() {
         let key = wanted.key(index);
-        let begin = call.reply.mark();
-        if call.reply.protocol() == Protocol::Resp2 {
-            call.reply.array(2);
-        }
-        call.reply.bulk(key);
+        let (begin, budget_before) = (call.reply.mark(), budget);
+        write_key(&mut call.reply, key, &mut budget);
         if may_refuse {
             call.draft_reply();
         }
         let served = match source {
-            ReadFrom::New => read_new(call, key, &read),
-            ReadFrom::Pending(after) => read_pending(call, key, &read, after),
+            ReadFrom::New => read_new(call, key, &read, &mut budget),
+            ReadFrom::Pending(after) => read_pending(call, key, &read, after, &mut budget),
         };
         // A stream without entries leaves the draft open.
         let served = served.and_then(|is_served| call.confirm_reply().map(|()| is_served));
@@ -187,6 +184,10 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
             served_count += 1;
         } else {
             call.reply.rewind(begin);
+            budget = budget_before;
+        }
+        if budget.is_spent() {
+            break;
         }
     }
     if let (0, Some(timeout_ms)) = (served_count, read.options.block_ms) {
@@ -281,7 +282,7 @@ impl ConsumerState {
 }
 
 /// Delivers claimed entries, then those that no consumer has received yet. Returns whether there were any.
-fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<bool, Error> {
+fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>, budget: &mut ReplyBudget) -> Result<bool, Error> {
     let (who, now) = (read.who, call.now());
     let stream = call.tx.stream(key)?.expect("it was looked at above");
     let group = stream.group(who.group).expect("it was looked at above");
@@ -289,7 +290,9 @@ fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<boo
     let mut progress = group.progress();
     let start = progress.last_id.next().filter(|start| stream.top_id().is_some_and(|top| *start <= top));
     let (mark, mut ids, mut claimed) = (call.reply.mark(), Vec::new(), Vec::<PendingEntry>::new());
+    let mut has_room = true;
     for pending in claimable(stream, group, read, now) {
+        let begin = call.reply.mark();
         let written_count = stream.each((pending.id, pending.id), false, 1, |entry| {
             write_entry_with_history(&mut call.reply, entry, idle_ms(&pending, now), pending.delivery_count);
         });
@@ -297,21 +300,33 @@ fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<boo
             return Err(Error::Unreadable);
         }
         claimed.push((pending.id, now, next_count(pending.delivery_count)));
+        has_room = budget.add_entry(call.reply.since(begin).len()) && claimed.len() < read.options.most();
+        if !has_room {
+            break;
+        }
     }
-    if let Some(start) = start {
-        stream.each((start, StreamId::MAX), false, read.options.most() - claimed.len(), |entry| {
+    if let Some(start) = start.filter(|_| has_room) {
+        let _ = stream.visit((start, StreamId::MAX), false, |entry| {
+            let begin = call.reply.mark();
             match read.idle_ms_min {
-                Some(_) => write_entry_with_history(&mut call.reply, entry, 0, 0),
-                None => write_entry(&mut call.reply, entry),
+                Some(_) => write_entry_with_history(&mut call.reply, &entry, 0, 0),
+                None => write_entry(&mut call.reply, &entry),
             }
-            if !call.reply.is_refused() {
-                progress = stream.progress_to(progress, entry.id);
-                ids.push(entry.id);
+            if call.reply.is_refused() {
+                return ControlFlow::Break(());
             }
+            progress = stream.progress_to(progress, entry.id);
+            ids.push(entry.id);
+            let has_room =
+                budget.add_entry(call.reply.since(begin).len()) && claimed.len() + ids.len() < read.options.most();
+            if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
     }
     call.reply.array_since(mark, claimed.len() + ids.len());
     call.confirm_reply()?;
+    if call.session.probes && 0 < claimed.len() + ids.len() {
+        return Ok(true);
+    }
     call.ensure_memory((claimed.len() + if read.no_ack { 0 } else { ids.len() }) * PENDING_BYTES)?;
     if !claimed.is_empty() {
         claimed.sort_unstable_by_key(|(id, ..)| *id);
@@ -339,7 +354,13 @@ fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<boo
 }
 
 /// Delivers the consumer's pending entries again.
-fn read_pending(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>, after: StreamId) -> Result<bool, Error> {
+fn read_pending(
+    call: &mut Call<'_>,
+    key: &[u8],
+    read: &GroupRead<'_>,
+    after: StreamId,
+    budget: &mut ReplyBudget,
+) -> Result<bool, Error> {
     let (who, now) = (read.who, call.now());
     let stream = call.tx.stream(key)?.expect("it was looked at above");
     let group = stream.group(who.group).expect("it was looked at above");
@@ -348,6 +369,7 @@ fn read_pending(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>, after: St
     let (mark, mut count) = (call.reply.mark(), 0);
     if let (Some(consumer), Some(start)) = (group.consumer(who.consumer), after.next()) {
         let _ = group.visit_pending(Some(consumer), (start, StreamId::MAX), |pending| {
+            let begin = call.reply.mark();
             count += 1;
             if 0 < stream.each((pending.id, pending.id), false, 1, |entry| write_entry(&mut call.reply, entry)) {
                 held.push((pending.id, now, next_count(pending.delivery_count)));
@@ -356,11 +378,15 @@ fn read_pending(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>, after: St
                 write_id(&mut call.reply, pending.id);
                 call.reply.null_array();
             }
-            if count < read.options.most() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            let has_room = budget.add_entry(call.reply.since(begin).len()) && count < read.options.most();
+            if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
     }
     call.reply.array_since(mark, count);
     call.confirm_reply()?;
+    if call.session.probes {
+        return Ok(true);
+    }
     call.tx.count_taken(u64::from(held.is_empty()));
     if seen != ConsumerState::Already {
         call.tx.stream_see(key, who, now, None);

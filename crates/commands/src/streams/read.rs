@@ -1,22 +1,23 @@
 //! XREAD: returns entries after the ids that a client has seen. It can wait for them.
 //!
-//! Source: behaviour of Valkey 9.1 `t_stream.c`.
+//! Source: behaviour of Valkey 9.1 `t_stream.c`, and the command reference of Redis 8.10 for MAXCOUNT and MAXSIZE.
 
 use crate::repetition::RepetitionGuard;
 use crate::streams::entries::{READ, put_range};
-use crate::streams::ids::parse_id;
+use crate::streams::ids::{parse_id, write_entry};
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
 use engine::refuse;
+use engine::reply_budget::ReplyBudget;
 use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Share, Spec};
 use engine::waiting::Wait;
 use keyspace::Kind;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use values::stream::{Stream, StreamId};
 use wire::args::Args;
-use wire::reply::Protocol;
+use wire::reply::{Protocol, Reply};
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[Spec {
@@ -26,14 +27,15 @@ pub static COMMANDS: &[Spec] = &[Spec {
     flags: Flags::READONLY.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
     arity: Arity::AtLeast(4),
     summary: "Returns the entries of streams after given ids. With BLOCK, waits if there are none.",
-    syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
+    syntax: "[COUNT count] [MAXCOUNT maxcount] [MAXSIZE maxsize] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
     handler: read,
     route: Route::dispatch(Dispatch::StreamRead),
     ..READ
 }];
 
 /// The options of a read, and how many arguments each has.
-pub(crate) const OPTIONS: &[(&str, u8)] = &[("COUNT", 1), ("BLOCK", 1), ("GROUP", 2), ("CLAIM", 1)];
+pub(crate) const OPTIONS: &[(&str, u8)] =
+    &[("COUNT", 1), ("MAXCOUNT", 1), ("MAXSIZE", 1), ("BLOCK", 1), ("GROUP", 2), ("CLAIM", 1)];
 
 /// The options of a read.
 #[derive(Default)]
@@ -42,13 +44,62 @@ pub(crate) struct ReadOptions {
     pub(crate) count: usize,
     /// How many milliseconds to wait if there are no entries; 0 means for ever. `None` does not wait.
     pub(crate) block_ms: Option<u64>,
+    /// The limits for all streams together.
+    pub(crate) budget: ReplyBudget,
 }
 
 impl ReadOptions {
     /// Most entries of each stream.
     pub(crate) fn most(&self) -> usize {
-        if self.count == 0 { usize::MAX } else { self.count }
+        if self.count == 0 { self.budget.count } else { self.count }
     }
+
+    /// Parses the option at `index` and its value, if both XREAD and XREADGROUP have it. Returns whether they do.
+    pub(crate) fn parse_shared(&mut self, call: &Call<'_>, index: usize) -> Result<bool, Error> {
+        let positive = |name: &str| {
+            let number = usize::try_from(call.integer(index + 1)?).ok().filter(|number| 0 < *number);
+            number.ok_or_else(|| refuse!("ERR {name} must be a positive integer"))
+        };
+        match () {
+            () if call.is_word(index, "COUNT") => self.count = usize::try_from(call.integer(index + 1)?).unwrap_or(0),
+            () if call.is_word(index, "BLOCK") => self.block_ms = Some(call.block_ms(index + 1)?),
+            () if call.is_word(index, "MAXCOUNT") => self.budget.count = positive("MAXCOUNT")?,
+            () if call.is_word(index, "MAXSIZE") => self.budget.bytes = positive("MAXSIZE")?,
+            () => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Refuses options that contradict each other.
+    pub(crate) fn checked(self) -> Result<ReadOptions, Error> {
+        if self.budget.count < self.count {
+            return Err(Error::text("ERR MAXCOUNT must be greater than or equal to COUNT"));
+        }
+        Ok(self)
+    }
+}
+
+/// Writes what precedes the entries of a stream.
+pub(crate) fn write_key(reply: &mut Reply<'_>, key: &[u8], budget: &mut ReplyBudget) {
+    let mark = reply.mark();
+    if reply.protocol() == Protocol::Resp2 {
+        reply.array(2);
+    }
+    reply.bulk(key);
+    budget.add_key(reply.since(mark).len());
+}
+
+/// Writes an array of up to `count_max` entries from `start` on, until the budget is spent.
+fn write_within(reply: &mut Reply<'_>, stream: &Stream, start: StreamId, count_max: usize, budget: &mut ReplyBudget) {
+    let (mark, mut count) = (reply.mark(), 0);
+    let _ = stream.visit((start, StreamId::MAX), false, |entry| {
+        let begin = reply.mark();
+        write_entry(reply, &entry);
+        count += 1;
+        let has_room = budget.add_entry(reply.since(begin).len()) && count < count_max && !reply.is_refused();
+        if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    reply.array_since(mark, count);
 }
 
 /// Keys, and an id for each.
@@ -97,14 +148,11 @@ fn parse<'a>(call: &Call<'a>) -> Result<(ReadOptions, KeysAndIds<'a>), Error> {
     let mut options = ReadOptions::default();
     let mut index = 1;
     while index + 1 < call.arg_count() {
-        if call.is_word(index, "COUNT") {
-            options.count = usize::try_from(call.integer(index + 1)?).unwrap_or(0);
-            index += 2;
-        } else if call.is_word(index, "BLOCK") {
-            options.block_ms = Some(call.block_ms(index + 1)?);
+        if options.parse_shared(call, index)? {
             index += 2;
         } else if call.is_word(index, "STREAMS") {
-            return Ok((options, KeysAndIds::parse(call.args, index + 1, "xread", '$')?));
+            let wanted = KeysAndIds::parse(call.args, index + 1, "xread", '$')?;
+            return Ok((options.checked()?, wanted));
         } else if call.is_word(index, "GROUP") && index + 2 < call.arg_count() {
             return Err(Error::text("ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead."));
         } else if call.is_word(index, "CLAIM") {
@@ -143,18 +191,24 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut guard = RepetitionGuard::new(&call.reply);
     // A command that has blocked is finished by another client, which takes no slices.
     let may_slice = wanted.count == 1 && options.block_ms.is_none() && call.may_slice();
-    let mut rest = None;
+    let (mut rest, mut budget) = (None, options.budget);
+    // For a single stream, MAXCOUNT is the same as COUNT.
+    let needs_budget = budget.bytes != usize::MAX || (budget.is_limited() && 1 < wanted.count);
     for (index, after) in starts.iter().copied().enumerate() {
         guard.check(&call.reply, (0..wanted.count).map(|index| wanted.key(index)))?;
         let key = wanted.key(index);
         let found = call.tx.stream(key)?.filter(|stream| stream.top_id().is_some_and(|top| after < top));
         let (Some(stream), Some(start)) = (found, after.next()) else { continue };
-        if call.reply.protocol() == Protocol::Resp2 {
-            call.reply.array(2);
+        write_key(&mut call.reply, key, &mut budget);
+        if needs_budget {
+            write_within(&mut call.reply, stream, start, options.most(), &mut budget);
+        } else {
+            rest = put_range(&mut call.reply, stream, (start, StreamId::MAX), false, options.most(), may_slice);
         }
-        call.reply.bulk(key);
-        rest = put_range(&mut call.reply, stream, (start, StreamId::MAX), false, options.most(), may_slice);
         served_count += 1;
+        if budget.is_spent() {
+            break;
+        }
     }
     if let (0, Some(timeout_ms)) = (served_count, options.block_ms) {
         return Ok(wait(call, &wanted, &starts, timeout_ms));

@@ -96,6 +96,8 @@ const TEMPLATES: [&[&str]; 6] = [
         "XRANGE k id id COUNT 9",
         "XREVRANGE k id - COUNT 9",
         "XREAD COUNT 3 STREAMS k id",
+        "XREAD MAXCOUNT 5 MAXSIZE 300 STREAMS k k id id",
+        "XREADGROUP GROUP g c MAXSIZE 100 STREAMS k >",
         "XGROUP CREATE k g id",
         "XREADGROUP GROUP g c COUNT 2 STREAMS k >",
         "XAUTOCLAIM k g d 0 id COUNT 3",

@@ -248,7 +248,7 @@ pub const TEMPLATES: &[(&str, &str)] = &[
     (
         "xreadgroup",
         "GROUP group consumer STREAMS stream >|GROUP group consumer COUNT 1 NOACK STREAMS stream >|\
-         GROUP group consumer CLAIM 0 COUNT 2 STREAMS stream >|\
+         GROUP group consumer CLAIM 0 COUNT 2 STREAMS stream >|GROUP group consumer MAXCOUNT 2 STREAMS stream stream > >|\
          GROUP group consumer STREAMS stream 0|GROUP group consumer COUNT 2 STREAMS stream stream > 0|\
          GROUP group consumer BLOCK 0 STREAMS stream >|GROUP group consumer BLOCK 0 NOACK STREAMS stream stream > >",
     ),

@@ -60,7 +60,7 @@ fn run_probed<'c>(call: &mut Call<'c>, resolved: &Resolved, probes: Vec<Single<'
         singles.iter().map(|single| run_part(call, single.name, &single.args, are_probes)).collect()
     };
     let replies = run_all(&probes, true)?;
-    let findings = Findings::of(dispatch, &replies);
+    let findings = Findings::of(dispatch, &probes, &replies);
     let (writes, reply) = choose(dispatch, &args, probes, replies, &findings);
     let written = run_all(&writes, false)?;
     let reply = reply.unwrap_or_else(|| join(written));

@@ -27,7 +27,7 @@ use engine::run::Resolved;
 use engine::{Error, Flags};
 use futures_util::future::select_all;
 use routing::call::{Call, Outcome};
-use routing::probes::{Findings, Single, choose, is_error, join, probes_of};
+use routing::probes::{Findings, Single, choose, is_error, join, join_reads, probes_of};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,12 +78,12 @@ impl Attempt<'_> {
         let places = self.add_singles(&probes, Flags::NONE);
         if dispatch == Dispatch::StreamRead && is_first {
             self.read_snapshot().await?;
-            return Ok(ended_with(self.take_replies(places).map(join)));
+            return Ok(ended_with(self.take_replies(places).map(|replies| join_reads(&probes, replies))));
         }
         let mut coordinator = self.begin();
         coordinator.lock_all(self).await.map_err(|outcome| self.failure(outcome))?;
         let replies = self.take_replies(places).ok_or(Failed::Unknown)?;
-        let findings = Findings::of(dispatch, &replies);
+        let findings = Findings::of(dispatch, &probes, &replies);
         let (writes, reply) = choose(dispatch, args, probes, replies, &findings);
         self.clear_work();
         let places = self.add_singles(&writes, Flags::WRITE);
