@@ -84,7 +84,7 @@ TABLE = {
         XINFO|CONSUMERS stream g; XINFO|GROUPS stream; XINFO|STREAM stream; XLEN stream; XPENDING stream g
         XRANGE stream - +; XREAD STREAMS stream 0; XREVRANGE stream + -
         AWAITJOB $done; JSCAN 0 QUEUE queue REPLY all; QLEN queue; QPEEK queue 1; QSTAT queue; SHOW $job
-        AMQP|LEASES queue
+        AMQP|LEASES queue; AMQP|STAT queue
         AMQP|HELD queue why 1; AMQP|READ queue $job; AMQP|TOPOLOGY amqp:topology; GEARMAN|FIND unique others queue
         HUSTMQ|STAT queue; HUSTMQ|SUB topic 1; HUSTMQ|WAIT queue -1 1
         BLOB|FILES files ''; BLOB|GET files a; BLOB|HEAD files a; BLOB|LIST files ''; BLOB|OPEN files a

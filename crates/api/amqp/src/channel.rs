@@ -11,6 +11,7 @@ use crate::failover::mirror::{KeptRoutes, Mirrored};
 use crate::publish::Destination;
 use crate::topology::Name;
 use base::TimeMs;
+use clients::statistics::flows::FlowWatch;
 use engine::credit::{Allowance, Credit};
 use service::executor::Pending;
 use std::cmp::Reverse;
@@ -39,6 +40,8 @@ pub struct Incoming {
     pub body: Vec<u8>,
     /// The offset in the client's input after its basic.publish.
     pub offset: u64,
+    /// It was routed before, and then had to wait for memory or disk space.
+    pub was_routed: bool,
 }
 
 /// What a consumer waits for.
@@ -75,6 +78,8 @@ pub struct ChannelConsumer {
     pub unacked: u32,
     /// Its redelivered messages get the header `x-delivery-count`.
     pub counts_deliveries: bool,
+    /// The statistics of its queue, from its first turn on.
+    pub flow: Option<Arc<FlowWatch>>,
     /// The limits that it shares with other consumers.
     pub credit: Arc<Credit>,
     /// Reports the end of its blocked AMQP TAKE to the connection.
@@ -423,6 +428,7 @@ mod tests {
             priority: 0,
             unacked: 0,
             counts_deliveries: false,
+            flow: None,
             credit: Arc::default(),
             waker: Waker::noop().clone(),
             state: ConsumerState::Parked,

@@ -155,6 +155,7 @@ impl AmqpConnection {
             since_us,
             unacked: 0,
             counts_deliveries: false,
+            flow: None,
             credit,
             waker: self.mailbox.waker(id),
             state: ConsumerState::Parked,
@@ -252,6 +253,7 @@ impl AmqpConnection {
         };
         let message_count = u32::try_from(messages.first).unwrap_or(u32::MAX);
         let Some(QueuedMessage { id, attempts, envelope, body }) = messages.next() else { return Ok(()) };
+        vhost.count_gets(queue, no_ack, 1, u64::from(attempts != 0));
         let deadline = if no_ack { None } else { self.ack_deadline(queue) };
         let channel = self.channel(number);
         channel.tag_last += 1;

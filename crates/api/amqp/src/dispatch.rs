@@ -16,6 +16,7 @@ use crate::message::{MessageReader, QueuedMessage, visible_properties};
 use crate::refusal::Refusal;
 use crate::topology::{BATCH_MESSAGES_SHARED, ConsumerId};
 use crate::version::RabbitmqVersion;
+use clients::statistics::flows::DeliveryKind;
 use service::executor::{Completed, ErrorCode, Started};
 use service::socket::End;
 use std::sync::Arc;
@@ -129,6 +130,9 @@ impl AmqpConnection {
         let batch_max = vhost.topology.lock().queues.get_mut(&consumer.queue).map_or(0, |queue| {
             consumer.counts_deliveries = queue.policy.counts_deliveries();
             consumer.credit.set_alternating(version.has_two_priorities(&queue.policy));
+            if consumer.flow.is_none() {
+                consumer.flow.clone_from(&queue.flow);
+            }
             queue.set_credit(id, true);
             let batch_max = queue.batch_max(id);
             consumer.is_active = queue.policy.has_single_consumer && batch_max != 0;
@@ -231,7 +235,10 @@ impl AmqpConnection {
         };
         let consumer = channel.consumers.get_mut(&id.number).expect("it was just found");
         let mut count = 0;
+        let mut redelivered_count = 0;
+        let tag_before = channel.tag_last;
         for QueuedMessage { id: job, attempts, envelope, body } in messages {
+            redelivered_count += u64::from(attempts != 0);
             channel.tag_last += 1;
             let tag = channel.tag_last;
             if !consumer.no_ack {
@@ -254,6 +261,10 @@ impl AmqpConnection {
             amqp::write_message(&mut self.out, id.channel, &method, &properties, body, self.frame_bytes_max);
         }
         consumer.unacked += count;
+        if let Some(flow) = &consumer.flow {
+            let kind = if consumer.no_ack { DeliveryKind::DeliverNoAck } else { DeliveryKind::Deliver };
+            flow.count_deliveries(kind, channel.tag_last - tag_before, redelivered_count);
+        }
         if consumer.credit.take_cut_request() {
             let queue = Arc::clone(&consumer.queue);
             self.broker.schedule(&self.vhost(), &queue, Instant::now());

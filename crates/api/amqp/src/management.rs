@@ -4,7 +4,7 @@
 //! Invariant: no message is still leased when a function returns, unless a command has failed.
 
 use crate::access::{Access, Permission, Resource};
-use crate::broker::Broker;
+use crate::broker::{Broker, Vhost};
 use crate::dead_letters::{self, Reason};
 use crate::delayed;
 use crate::message::{Envelope, MessageReader, QueuedMessage, visible_properties};
@@ -14,6 +14,7 @@ use crate::store::{Publication, needs_sync};
 use crate::topology::Name;
 use crate::validation::{no_queue, text};
 use crate::version::RabbitmqVersion;
+use clients::statistics::flows::DeliveryKind;
 use service::executor::{CallError, Executor};
 use service::socket::End;
 use std::sync::Arc;
@@ -76,7 +77,7 @@ pub async fn publish(
         return Ok(broker.deliver_direct_reply(access.vhost(), key, &bytes, body, None));
     }
     let kept = access.vhost().keep_queues().await;
-    let route = route(access, exchange, key, properties)?;
+    let route = route(access, exchange, key, properties, false)?;
     if route.is_empty() {
         return Ok(false);
     }
@@ -108,6 +109,25 @@ pub fn first_of_reply(reply: &[u8]) -> Option<Received> {
         is_redelivered: message.attempts != 0,
         message_count: 0,
     })
+}
+
+/// The earlier `timestamp` property of the first ready and the first unacknowledged message, in a reply of AMQP STAT.
+pub fn head_timestamp(reply: &Value) -> Option<u64> {
+    let timestamp = |name: &str| {
+        let envelope = Envelope::decode(reply.field(name)?.as_bytes()?, b"");
+        Properties::decode(envelope.properties).ok()?.timestamp
+    };
+    ["headers", "leased-headers"].into_iter().filter_map(timestamp).min()
+}
+
+impl Vhost {
+    /// Counts the messages that a client has got from a queue without a consumer.
+    pub(crate) fn count_gets(&self, queue: &[u8], no_ack: bool, count: u64, redelivered_count: u64) {
+        let kind = if no_ack { DeliveryKind::GetNoAck } else { DeliveryKind::Get };
+        if let Some(flow) = self.topology.lock().queues.get(queue).and_then(|queue| queue.flow.as_ref()) {
+            flow.count_deliveries(kind, count, redelivered_count);
+        }
+    }
 }
 
 /// The number of messages that wait in a delayed-message exchange. `client` is as for [`publish`].
@@ -154,6 +174,8 @@ pub async fn get(
     let Some(messages) = MessageReader::read(&reply) else { return Ok(Vec::new()) };
     let left = messages.first.unsigned_abs();
     let messages: Vec<QueuedMessage<'_>> = messages.collect();
+    let redelivered_count = messages.iter().filter(|message| message.attempts != 0).count();
+    vhost.count_gets(queue, how == Settlement::Ack, messages.len() as u64, redelivered_count as u64);
     let (mut settled, mut dead) = (Vec::new(), Vec::new());
     for message in &messages {
         let is_dead = match how {

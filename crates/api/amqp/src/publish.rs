@@ -207,8 +207,14 @@ pub fn validate_properties(access: &Access, login: &str, properties: &Properties
 }
 
 /// The queues that get a message: by its routing key, and by those in its headers `CC` and `BCC`.
-/// Refuses a message that the user may not send.
-pub fn route(access: &Access, exchange: &[u8], key: &[u8], properties: &Properties<'_>) -> Result<Route, Refusal> {
+/// Refuses a message that the user may not send. The statistics of the exchange count it, unless it `was_routed` before.
+pub fn route(
+    access: &Access,
+    exchange: &[u8],
+    key: &[u8],
+    properties: &Properties<'_>,
+    was_routed: bool,
+) -> Result<Route, Refusal> {
     validate_cc(properties)?;
     let keys = routing_keys(key, properties);
     let is_granted = access.grants_publish(exchange, &keys);
@@ -216,6 +222,7 @@ pub fn route(access: &Access, exchange: &[u8], key: &[u8], properties: &Properti
         access.check_publish(exchange, &keys)?;
     }
     let vhost = access.vhost();
+    let now_ns = env::monotonic_ns();
     let mut topology = vhost.topology.lock();
     let name = || String::from_utf8_lossy(exchange).into_owned();
     if topology.exchanges.get(exchange).is_some_and(|exchange| exchange.is_internal) {
@@ -231,6 +238,9 @@ pub fn route(access: &Access, exchange: &[u8], key: &[u8], properties: &Properti
     if !is_granted {
         access.check_dead_letter_route(&mut topology, &route, &keys, properties)?;
     }
+    if !was_routed {
+        topology.count_published(exchange, &route, now_ns);
+    }
     Ok(route)
 }
 
@@ -243,7 +253,7 @@ impl AmqpConnection {
         }
         let result = self.send_message(number, &message).await?;
         if result == PublishResult::Blocked {
-            self.block_publish(number, message);
+            self.block_publish(number, Incoming { was_routed: true, ..message });
             return Ok(());
         }
         let Some(confirms) = &mut self.channel(number).confirms else { return Ok(()) };
@@ -291,7 +301,7 @@ impl AmqpConnection {
         let is_overtaken = self.is_overtaken(number);
         let found = match self.kept_route(number)? {
             Some(kept) => Ok(kept),
-            None => route(self.access(), &message.exchange, &message.key, properties),
+            None => route(self.access(), &message.exchange, &message.key, properties, message.was_routed),
         };
         let is_unroutable = found.as_ref().is_ok_and(|route| route.is_empty());
         let channel = self.channel(number);

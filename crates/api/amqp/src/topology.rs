@@ -21,7 +21,7 @@ use crate::named_policies::NamedPolicies;
 use crate::policy::Policy;
 use crate::rows::StoredQueue;
 use base::TimeMs;
-use clients::statistics::flows::FlowWatch;
+use clients::statistics::flows::{FlowWatch, Meter};
 use engine::credit::Credit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -94,6 +94,15 @@ impl ExchangeKind {
     }
 }
 
+/// The messages that clients have published to an exchange.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ExchangeFlow {
+    /// Each message once.
+    pub published: Meter,
+    /// Each message once for each queue that it was routed to.
+    pub routed: Meter,
+}
+
 /// An exchange.
 #[derive(Clone, Debug)]
 pub struct Exchange {
@@ -115,6 +124,8 @@ pub struct Exchange {
     pub bindings: Bindings,
     /// Cached routes, by routing key.
     pub routes: HashMap<Box<[u8]>, Route>,
+    /// The totals and rates of its messages.
+    pub flow: ExchangeFlow,
 }
 
 impl Exchange {
@@ -134,6 +145,7 @@ impl Exchange {
             arguments: arguments.into(),
             bindings,
             routes,
+            flow: ExchangeFlow::default(),
         }
     }
 
@@ -414,6 +426,8 @@ pub struct Topology {
     pub policies: NamedPolicies,
     /// A queue that is declared without a type is a quorum queue.
     pub is_quorum_by_default: bool,
+    /// The totals and rates of the default exchange.
+    pub default_flow: ExchangeFlow,
     default_routes: HashMap<Box<[u8]>, Route>,
     memory: TopologyMemory,
     /// What precedes the name of a queue in its key.
@@ -492,6 +506,13 @@ impl Topology {
             routes.insert(key.into(), Arc::clone(&route));
         }
         Some(route)
+    }
+
+    /// Counts a message that a client has published to an exchange.
+    pub(crate) fn count_published(&mut self, exchange: &[u8], route: &Route, now_ns: u64) {
+        let flow = self.exchanges.get_mut(exchange).map_or(&mut self.default_flow, |exchange| &mut exchange.flow);
+        flow.published.add(1, now_ns);
+        flow.routed.add(route.len() as u64, now_ns);
     }
 
     /// As [`Topology::route`], for a message with one or more routing keys. Each queue appears once.

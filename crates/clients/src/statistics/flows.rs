@@ -20,40 +20,67 @@ const NS_PER_SECOND: u64 = 1_000_000_000;
 type Name = (DbId, Box<[u8]>);
 type Registry = RwLock<HashMap<Name, Arc<Mutex<Flow>>>>;
 
-/// What has happened to the jobs of one queue, by [`JobEvent`].
-#[derive(Clone, Debug, Default)]
-pub struct Flow {
-    totals: [u64; EVENT_COUNT],
-    /// The counts of the second `second`, followed by those of the seconds before it.
-    recent: [[u32; EVENT_COUNT]; RATE_SECONDS + 1],
+/// The total and the rate of one kind of event.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Meter {
+    total: u64,
+    /// The count of the second `second`, followed by those of the seconds before it.
+    recent: [u32; RATE_SECONDS + 1],
     second: u64,
 }
 
-impl Flow {
+impl Meter {
     /// How often the event has happened.
-    pub fn total(&self, event: JobEvent) -> u64 {
-        self.totals[event as usize]
+    pub fn total(&self) -> u64 {
+        self.total
     }
 
-    /// How often the event has happened in a second, lately.
-    pub fn rate(&self, event: JobEvent) -> f64 {
-        self.recent[1..].iter().map(|counts| f64::from(counts[event as usize])).sum::<f64>() / RATE_SECONDS as f64
+    /// How often the event has happened in a second, shortly before the monotonic time `now_ns`.
+    pub fn rate(mut self, now_ns: u64) -> f64 {
+        self.advance(now_ns);
+        self.recent[1..].iter().copied().map(f64::from).sum::<f64>() / RATE_SECONDS as f64
+    }
+
+    /// Counts events at the monotonic time `now_ns`.
+    pub fn add(&mut self, count: u64, now_ns: u64) {
+        self.advance(now_ns);
+        self.total += count;
+        self.recent[0] = self.recent[0].saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
     }
 
     fn advance(&mut self, now_ns: u64) {
-        let second = self.second.max(now_ns / NS_PER_SECOND);
-        let passed = (second - self.second).min(self.recent.len() as u64) as usize;
-        self.recent.rotate_right(passed);
-        self.recent[..passed].fill([0; EVENT_COUNT]);
-        self.second = second;
+        let second = now_ns / NS_PER_SECOND;
+        if self.second < second {
+            let passed = (second - self.second).min(self.recent.len() as u64) as usize;
+            self.recent.rotate_right(passed);
+            self.recent[..passed].fill(0);
+            self.second = second;
+        }
     }
+}
 
-    fn add(&mut self, event: JobEvent, count: u64, now_ns: u64) {
-        self.advance(now_ns);
-        self.totals[event as usize] += count;
-        let recent = &mut self.recent[0][event as usize];
-        *recent = recent.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
-    }
+/// How an AMQP client has received a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeliveryKind {
+    /// As a consumer that acknowledges it.
+    Deliver,
+    /// As a consumer that does not.
+    DeliverNoAck,
+    /// With basic.get, and it acknowledges it.
+    Get,
+    /// With basic.get, and it does not.
+    GetNoAck,
+}
+
+/// What has happened to the jobs of one queue.
+#[derive(Clone, Debug, Default)]
+pub struct Flow {
+    /// The jobs of all protocols, by [`JobEvent`].
+    pub jobs: [Meter; EVENT_COUNT],
+    /// The deliveries to AMQP clients, by [`DeliveryKind`].
+    pub deliveries: [Meter; DeliveryKind::GetNoAck as usize + 1],
+    /// Those of them that were not the first of their message.
+    pub redeliveries: Meter,
 }
 
 /// The flows of all watched queues.
@@ -84,7 +111,7 @@ impl QueueFlows {
         if self.is_used.load(Ordering::Relaxed)
             && let Some(flow) = self.registry.read().get(name)
         {
-            flow.lock().add(event, count, env::monotonic_ns());
+            flow.lock().jobs[event as usize].add(count, env::monotonic_ns());
         }
     }
 }
@@ -92,14 +119,20 @@ impl QueueFlows {
 impl FlowWatch {
     /// Counts a job that was sent to the queue, but refused because the queue is full.
     pub fn count_refused(&self) {
-        self.flow.lock().add(JobEvent::Added, 1, env::monotonic_ns());
+        self.flow.lock().jobs[JobEvent::Added as usize].add(1, env::monotonic_ns());
+    }
+
+    /// Counts `count` deliveries to an AMQP client, of which `redelivered_count` are redeliveries.
+    pub fn count_deliveries(&self, kind: DeliveryKind, count: u64, redelivered_count: u64) {
+        let now_ns = env::monotonic_ns();
+        let mut flow = self.flow.lock();
+        flow.deliveries[kind as usize].add(count, now_ns);
+        flow.redeliveries.add(redelivered_count, now_ns);
     }
 
     /// The flow as of now.
     pub fn read(&self) -> Flow {
-        let mut flow = self.flow.lock().clone();
-        flow.advance(env::monotonic_ns());
-        flow
+        self.flow.lock().clone()
     }
 }
 
@@ -118,15 +151,12 @@ mod tests {
 
     #[test]
     fn a_rate_covers_the_last_five_whole_seconds() {
-        let mut flow = Flow::default();
-        flow.add(JobEvent::Added, 10, 100 * NS_PER_SECOND);
-        flow.add(JobEvent::Added, 5, 102 * NS_PER_SECOND);
-        let rates = [102, 103, 105, 106, 108, 9999].map(|second| {
-            flow.advance(second * NS_PER_SECOND);
-            flow.rate(JobEvent::Added).to_string()
-        });
+        let mut meter = Meter::default();
+        meter.add(10, 100 * NS_PER_SECOND);
+        meter.add(5, 102 * NS_PER_SECOND);
+        let rates = [102, 103, 105, 106, 108, 9999].map(|second| meter.rate(second * NS_PER_SECOND).to_string());
         assert_eq!(rates, ["2", "3", "3", "1", "0", "0"]);
-        assert_eq!((flow.total(JobEvent::Added), flow.total(JobEvent::Done)), (15, 0));
+        assert_eq!(meter.total(), 15);
     }
 
     #[test]
@@ -136,7 +166,7 @@ mod tests {
         let later = flows.watch(DbId(0), b"q");
         drop(earlier);
         flows.count(&later.name, JobEvent::Done, 2);
-        assert_eq!(later.read().total(JobEvent::Done), 2);
+        assert_eq!(later.read().jobs[JobEvent::Done as usize].total(), 2);
         drop(later);
         assert!(flows.registry.read().is_empty());
     }

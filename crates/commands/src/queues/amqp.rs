@@ -185,6 +185,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             handler: amqp_leases::recover,
             ..SUBCOMMAND
         },
+        super::amqp_stat::SUBCOMMAND,
         Spec {
             name: "take",
             touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
@@ -223,7 +224,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
 }];
 
 /// Splits what is kept with a job into the time at which it expires, and the port's part. Another protocol's job has none.
-fn split_headers<'j>(job: &Job<'j>) -> (Option<TimeMs>, &'j [u8]) {
+pub(super) fn split_headers<'j>(job: &Job<'j>) -> (Option<TimeMs>, &'j [u8]) {
     let mut reader = Reader::new(job.options.headers.unwrap_or_default());
     let ms = reader.varint().unwrap_or(0);
     let expires = i64::try_from(ms).ok().filter(|ms| *ms != 0).map(TimeMs);

@@ -21,6 +21,7 @@
 pub(crate) mod add;
 pub(crate) mod amqp;
 mod amqp_leases;
+mod amqp_stat;
 pub(crate) mod finish;
 pub(crate) mod gearman;
 pub(crate) mod hustmq;

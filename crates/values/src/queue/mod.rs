@@ -236,6 +236,9 @@ pub struct Queue {
     /// option.
     waiting_bytes: u64,
     has_sizes: bool,
+    /// The number of jobs in any state that have that option, and its sum over them.
+    sized_count: usize,
+    sized_bytes: u64,
     /// Heap bytes of everything but the lanes, roughly.
     other_bytes: usize,
     /// Strings of bodies that no job needs any more. The transaction that changes the queue removes them.
@@ -264,6 +267,22 @@ impl Queue {
     /// Bytes of the bodies of waiting jobs. Only jobs with [`JobOptions::body_bytes`] count.
     pub fn waiting_bytes(&self) -> u64 {
         self.waiting_bytes
+    }
+
+    /// Number of jobs in any state that have [`JobOptions::body_bytes`].
+    pub fn sized_count(&self) -> usize {
+        self.sized_count
+    }
+
+    /// Bytes of the bodies of those jobs.
+    pub fn sized_bytes(&self) -> u64 {
+        self.sized_bytes
+    }
+
+    /// The oldest leased job, if it is among the first `examined_max` jobs that have a record.
+    pub fn first_leased(&self, examined_max: usize) -> Option<JobNumber> {
+        let mut records = self.records.iter().take(if self.leased_count == 0 { 0 } else { examined_max });
+        records.find(|(_, record)| matches!(record.state, JobState::Leased(_))).map(|(number, _)| *number)
     }
 
     /// Whether no job is waiting.
@@ -426,6 +445,8 @@ impl Queue {
             return false;
         }
         self.has_sizes |= job.options.body_bytes.is_some();
+        self.sized_count += usize::from(job.options.body_bytes.is_some());
+        self.sized_bytes += job.options.body_bytes.unwrap_or(0);
         self.shared_count += usize::from(job.options.shared_body.is_some());
         if job.options.due.is_none() {
             self.waiting_bytes += job.options.body_bytes.unwrap_or(0);
@@ -476,6 +497,7 @@ impl Queue {
     fn count_out(&mut self, number: JobNumber) -> Option<(u8, Option<SharedBodyId>)> {
         let job = self.job(number)?;
         let (priority, shared_body) = (job.priority, job.options.shared_body);
+        let body_bytes = job.options.body_bytes;
         let key = job.options.key.filter(|key| self.keys.get(*key) == Some(&Holder { number, until: None }));
         if let Some(key) = key.map(<[u8]>::to_vec) {
             self.free_key(&key);
@@ -483,6 +505,8 @@ impl Queue {
         if self.take_record(number).is_none() {
             self.waiting_bytes -= self.size_of(priority, number);
         }
+        self.sized_count -= usize::from(body_bytes.is_some());
+        self.sized_bytes -= body_bytes.unwrap_or(0);
         self.shared_count -= usize::from(shared_body.is_some());
         Some((priority, shared_body))
     }

@@ -61,6 +61,9 @@ fn compare(queue: &Queue, model: &Model, seed: u64) {
     let waiting = model.0.iter().filter(|job| job.state == JobState::Waiting);
     let waiting_bytes: usize = waiting.filter(|job| is_sized(job.number)).map(|job| job.body.len()).sum();
     assert_eq!(queue.waiting_bytes(), waiting_bytes as u64, "seed {seed}");
+    let sizes: Vec<usize> = model.0.iter().filter(|job| is_sized(job.number)).map(|job| job.body.len()).collect();
+    assert_eq!(queue.sized_count(), sizes.len(), "seed {seed}");
+    assert_eq!(queue.sized_bytes(), sizes.iter().sum::<usize>() as u64, "seed {seed}");
     assert_eq!(queue.leased_count(), model.count(|state| matches!(state, JobState::Leased(_))), "seed {seed}");
     assert_eq!(queue.dead_count(), model.count(|state| matches!(state, JobState::Dead(_))), "seed {seed}");
     assert_eq!(queue.delayed_count(), model.count(|state| matches!(state, JobState::Delayed(_))), "seed {seed}");

@@ -179,6 +179,8 @@ impl Queue {
         lane.restore_slot(slot);
         let options = lane.get(number).expect("it was just restored").options;
         let body_bytes = options.body_bytes.unwrap_or(0);
+        self.sized_count += usize::from(options.body_bytes.is_some());
+        self.sized_bytes += body_bytes;
         self.shared_count += usize::from(options.shared_body.is_some());
         match record {
             Some(record) => self.put_record(number, *record),

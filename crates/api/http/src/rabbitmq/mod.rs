@@ -280,11 +280,11 @@ async fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, CallEr
         ["queues"] | ["queues", _] => {
             let mut all = Vec::new();
             for access in &vhosts {
-                all.extend(queues(ctx, access, None).await?);
+                all.extend(queues(ctx, access, None, Detail::Sizes).await?);
             }
             Some(Json::Array(all))
         }
-        ["queues", _, name] => queues(ctx, &vhosts[0], Some(name)).await?.pop(),
+        ["queues", _, name] => queues(ctx, &vhosts[0], Some(name), Detail::Sizes).await?.pop(),
         ["exchanges"] | ["exchanges", _] => {
             let mut all = Vec::new();
             for access in &vhosts {
@@ -418,7 +418,7 @@ fn feature_flag(name: &str, summary: &str) -> Json {
 async fn overview(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<Json, CallError> {
     let mut all = Vec::new();
     for access in vhosts {
-        all.extend(queues(ctx, access, None).await?);
+        all.extend(queues(ctx, access, None, Detail::Counts).await?);
     }
     let sum = |field: &str| all.iter().filter_map(|queue| queue[field].as_i64()).sum::<i64>();
     let (ready, unacknowledged) = (sum("messages_ready"), sum("messages_unacknowledged"));
@@ -455,7 +455,8 @@ async fn overview(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<Json, Call
 async fn vhosts_with_counts(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<Vec<Json>, CallError> {
     let mut all = Vec::with_capacity(vhosts.len());
     for access in vhosts {
-        let (mut described, queues) = (vhosts::describe(access.vhost()), queues(ctx, access, None).await?);
+        let (mut described, queues) =
+            (vhosts::describe(access.vhost()), queues(ctx, access, None, Detail::Counts).await?);
         for field in ["messages", "messages_ready", "messages_unacknowledged"] {
             described[field] = queues.iter().filter_map(|queue| queue[field].as_i64()).sum::<i64>().into();
         }
@@ -465,8 +466,34 @@ async fn vhosts_with_counts(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<
     Ok(all)
 }
 
+/// How much a description of a queue contains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    Counts,
+    /// Also the fields that need AMQP STAT.
+    Sizes,
+}
+
+/// Adds the fields that come from a reply of AMQP STAT. Sizes that are unknown stay absent.
+fn add_sizes(described: &mut Json, sizes: &Value, is_durable: bool) {
+    let number = |name: &str| sizes.field(name).filter(|value| matches!(value, Value::Integer(_))).map(Value::integer);
+    described["memory"] = number("memory").into();
+    described["head_message_timestamp"] = api_amqp::management::head_timestamp(sizes).into();
+    if let (Some(ready), Some(leased)) = (number("bytes"), number("leased-bytes")) {
+        described["message_bytes"] = (ready + leased).into();
+        described["message_bytes_ready"] = ready.into();
+        described["message_bytes_unacknowledged"] = leased.into();
+        described["message_bytes_persistent"] = (if is_durable { ready + leased } else { 0 }).into();
+    }
+}
+
 /// The queues of a virtual host, or one of them, that the user may see.
-async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, CallError> {
+async fn queues(
+    ctx: &mut Context<'_>,
+    access: &Access,
+    only: Option<&str>,
+    detail: Detail,
+) -> Result<Vec<Json>, CallError> {
     let vhost = access.vhost();
     let mut declared: Vec<_> = {
         let topology = vhost.topology.lock();
@@ -503,8 +530,15 @@ async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> R
             "messages": ready + leased,
             "messages_ready": ready,
             "messages_unacknowledged": leased,
+            // Every message of a durable queue survives a restart, whatever its delivery mode.
+            "messages_persistent": if queue.is_durable { ready + leased } else { 0 },
             "message_stats": rates::message_stats(Some(&queue)),
         });
+        if detail == Detail::Sizes
+            && let Ok(sizes) = executor.query(&[b"AMQP", b"STAT", &vhost.key(&name)]).await.or_ended()?
+        {
+            add_sizes(&mut described, &sizes, queue.is_durable);
+        }
         if queue.policy.counts_deliveries() {
             let limit = api_amqp::version::RabbitmqVersion::of(ctx.executor.server()).delivery_limit(&queue.policy);
             described["delivery_limit"] = limit.map_or_else(|| "unlimited".into(), Json::from);
@@ -515,14 +549,28 @@ async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> R
     Ok(all)
 }
 
-/// The visible exchanges, or `only` that one, with the number of waiting messages of each delayed-message exchange.
+/// The visible exchanges, or `only` that one, with their statistics.
 async fn exchanges_with_counts(
     ctx: &mut Context<'_>,
     access: &Access,
     only: Option<&str>,
 ) -> Result<Vec<Json>, CallError> {
     let mut all = exchanges(access);
+    let only = only.map(|name| if name == "amq.default" { "" } else { name });
     all.retain(|one| only.is_none_or(|name| one["name"] == name));
+    // The default exchange also counts the messages to queues that the user may not see.
+    let sees_default = access.allows_listing_all();
+    for one in &mut all {
+        let topology = access.vhost().topology.lock();
+        let flow = match one["name"].as_str().unwrap_or_default() {
+            "" => sees_default.then_some(topology.default_flow),
+            name => topology.exchanges.get(name.as_bytes()).map(|exchange| exchange.flow),
+        };
+        drop(topology);
+        if let Some(flow) = flow {
+            one["message_stats"] = rates::of_exchange(&flow);
+        }
+    }
     for one in all.iter_mut().filter(|one| one["type"] == ExchangeKind::Delayed.name()) {
         let name = one["name"].as_str().unwrap_or_default().as_bytes();
         let count = api_amqp::management::delayed_count(ctx.broker, access, ctx.executor, name).await?;

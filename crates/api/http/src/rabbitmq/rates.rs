@@ -1,21 +1,38 @@
-//! The field `message_stats`: the totals and rates of a queue, or their sums over several.
+//! The field `message_stats`: the totals and rates of a queue or an exchange, or their sums over several queues.
 //!
 //! Deliberately not here: counting (`clients::statistics::flows`), and RabbitMQ's lists of samples.
 
-use api_amqp::topology::Queue;
+use api_amqp::topology::{ExchangeFlow, Queue};
+use clients::statistics::flows::{DeliveryKind, Meter};
 use engine::host::JobEvent;
 use serde_json::{Value as Json, json};
-
-const EVENTS: [(&str, JobEvent); 3] =
-    [("publish", JobEvent::Added), ("deliver_get", JobEvent::Delivered), ("ack", JobEvent::Done)];
 
 /// The statistics of a queue, or zeros without one.
 pub fn message_stats(queue: Option<&Queue>) -> Json {
     let flow = queue.and_then(|queue| queue.flow.as_ref()).map(|watch| watch.read()).unwrap_or_default();
+    describe(&[
+        ("publish", flow.jobs[JobEvent::Added as usize]),
+        ("deliver_get", flow.jobs[JobEvent::Delivered as usize]),
+        ("ack", flow.jobs[JobEvent::Done as usize]),
+        ("deliver", flow.deliveries[DeliveryKind::Deliver as usize]),
+        ("deliver_no_ack", flow.deliveries[DeliveryKind::DeliverNoAck as usize]),
+        ("get", flow.deliveries[DeliveryKind::Get as usize]),
+        ("get_no_ack", flow.deliveries[DeliveryKind::GetNoAck as usize]),
+        ("redeliver", flow.redeliveries),
+    ])
+}
+
+/// The statistics of an exchange.
+pub fn of_exchange(flow: &ExchangeFlow) -> Json {
+    describe(&[("publish_in", flow.published), ("publish_out", flow.routed)])
+}
+
+fn describe(meters: &[(&str, Meter)]) -> Json {
+    let now_ns = env::monotonic_ns();
     let mut stats = json!({});
-    for (name, event) in EVENTS {
-        stats[name] = flow.total(event).into();
-        stats[format!("{name}_details")] = json!({"rate": flow.rate(event)});
+    for (name, meter) in meters {
+        stats[*name] = meter.total().into();
+        stats[format!("{name}_details")] = json!({"rate": meter.rate(now_ns)});
     }
     stats
 }
