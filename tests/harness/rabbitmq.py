@@ -80,10 +80,13 @@ class RabbitMq:
             "PATH": f"{pathlib.Path(program).parent}:{os.environ['PATH']}",
             "RABBITMQ_NODENAME": f"load{self.port}@localhost",
             "RABBITMQ_DIST_PORT": str(free_port()),
+            "RABBITMQ_CTL_ERL_ARGS": erlang_flags,
             "ERL_EPMD_PORT": str(names_port),
             "ERL_EPMD_ADDRESS": "127.0.0.1",
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": f"-kernel inet_dist_use_interface {{127,0,0,1}} {erlang_flags}",
         }
+        # With it, `rabbitmqctl` reaches this server.
+        self.environment = environment
         with open(self.home / "output", "wb") as log:
             quiet: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
             self.names = subprocess.Popen(["epmd", "-address", "127.0.0.1", "-port", str(names_port)], **quiet)

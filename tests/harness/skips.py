@@ -52,7 +52,7 @@ NOT_RUN = (
     NotRun(
         "RabbitMQ 4, which is installed only with micromamba",
         "LARDER_TEST_RABBITMQ",
-        ("differential/test_rabbitmq_permissions.py::*",),
+        ("differential/test_rabbitmq_permissions.py::*", "differential/test_rabbitmq_migration.py::*"),
         applies=not shutil.which("micromamba"),
     ),
     NotRun(

@@ -1,7 +1,7 @@
 """The recipes in docs/recipes, run from the text of their pages. Only ports, host names and paths are replaced.
 
 `test_install.py` runs the examples for pytest and Node.js, because they need the packages.
-`tests/applications/day` runs the files of the TCP balancer.
+`tests/applications/day` runs the files of the TCP balancer, and `tests/differential/test_rabbitmq_migration.py` the shovels.
 """
 
 import contextlib
