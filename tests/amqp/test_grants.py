@@ -224,7 +224,7 @@ def test_an_administrator_manages_only_users_of_queues(broker):
     assert (broker.call("ACL", "LIST"), broker.call("QUOTA", "LIST")) == before
     exported = manage(broker, "GET", "definitions", login="ops:pw").json()
     assert {one["name"]: one["tags"] for one in exported["users"]} == {"ann": ["monitoring"], "ops": ["administrator"]}
-    assert {one["user"] for one in manage(broker, "GET", "permissions", login="ops:pw").json()} == {"ann"}
+    assert {one["user"] for one in manage(broker, "GET", "permissions", login="ops:pw").json()} == {"ann", "ops"}
     assert [status(broker, "ops", "DELETE", path) for path in ("vhosts/shop", "users/ann")] == [204, 204]
 
 

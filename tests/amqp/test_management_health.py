@@ -22,6 +22,14 @@ def fill_memory(server):
     wait_until(lambda: isinstance(server.call("SET", "filler", "x"), Refused), "writes are refused")
 
 
+def test_the_deprecated_check_finds_the_node_of_the_overview(broker):
+    (context,) = manage(broker, "GET", "overview").json()["contexts"]
+    assert context["port"] == str(broker.ports["amqp-http"])
+    for path in ("healthchecks/node", f"healthchecks/node/{context['node']}"):
+        assert manage(broker, "GET", path).json() == OK
+    assert manage(broker, "GET", "healthchecks/node/rabbit@other").status == 404
+
+
 def test_checks_of_a_healthy_node(broker):
     for name in ("alarms", "local-alarms", "virtual-hosts", "certificate-expiration/1/Months", "is-in-service"):
         assert check(broker, name) == (200, OK)

@@ -30,6 +30,16 @@ def may_declare(server, queue, vhost="/"):
     return True
 
 
+def test_the_creator_of_a_virtual_host_gets_all_permissions_there(broker):
+    manage(broker, "PUT", "users/ann", ANN | {"tags": "administrator"})
+    rules = broker.call("ACL", "GETUSER", "default")
+    manage(broker, "PUT", "vhosts/other")
+    assert [manage(broker, "PUT", f"vhosts/{name}", login="ann:pw").status for name in ("own", "other")] == [201, 204]
+    assert [may_declare(broker, "q", vhost) for vhost in ("own", "other", "/")] == [True, False, False]
+    assert manage(broker, "GET", "permissions/own/ann").json()["configure"] == ".*"
+    assert broker.call("ACL", "GETUSER", "default") == rules
+
+
 def test_a_user_gets_and_loses_permissions(start_server, tmp_path):
     broker = start_server("--aclfile", tmp_path / "users.acl", kind=Broker, ports=["amqp-http"])
     assert [manage(broker, "PUT", "users/ann", ANN).status for _ in range(2)] == [201, 204]

@@ -124,6 +124,7 @@ GET = {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"}
 POLICY = {"pattern": "^none$", "definition": {"dead-letter-exchange": "other-exchange"}}
 READS = """
     overview whoami nodes nodes/{$node} cluster-name feature-flags vhosts vhosts/{shop} health/checks/{alarms}
+    healthchecks/node healthchecks/node/{$node}
     aliveness-test/{shop} connections connections/{$connection} connections/{$connection}/channels channels channels/{$channel}
     vhosts/{shop}/connections vhosts/{shop}/channels consumers consumers/{shop} queues queues/{shop} queues/{mail}
     queues/{shop}/{own-queue} queues/{shop}/{other-queue} queues/{mail}/{letters} queues/{shop}/{other-queue}/bindings

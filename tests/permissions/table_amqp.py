@@ -125,6 +125,7 @@ ROUTES = {
     LOGIN: """
         GET overview; GET whoami; GET nodes; GET cluster-name; GET vhosts; GET feature-flags; GET health/checks/{check:alarms}
         GET vhosts/{vhost:%2F}; GET nodes/{name:rabbit@larder}; GET channels
+        GET healthchecks/node; GET healthchecks/node/{name:rabbit@larder}
         GET vhosts/{vhost:%2F}/connections; GET vhosts/{vhost:%2F}/channels
         GET topic-permissions; GET topic-permissions/{vhost:%2F}
         GET aliveness-test/{vhost:%2F}; GET connections; GET queues/{vhost:%2F}/{name:other-queue}/bindings

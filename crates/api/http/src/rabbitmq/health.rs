@@ -51,7 +51,7 @@ fn is_down(member: &MemberView) -> bool {
 
 /// All nodes with their alarms. A user that may run INFO, or has the tag `monitoring`, also gets the figures of the node that answers.
 pub fn nodes(ctx: &mut Context<'_>) -> Vec<Json> {
-    let has_figures = may(ctx.executor.session(), &[b"INFO"]) || tags::has(ctx, Tag::Monitoring);
+    let has_figures = may_see_figures(ctx);
     let server = ctx.executor.server();
     let members: Vec<(Option<u64>, bool)> = match server.host().cluster() {
         Some(view) => view.members.iter().map(|member| (Some(member.id), !is_down(member))).collect(),
@@ -100,6 +100,30 @@ fn failed_if(reason: Option<&str>) -> Answer {
 /// A check that fails if it has found something, which the field `name` lists.
 fn failed_unless_empty(found: Vec<Json>, name: &str, reason: &str) -> Answer {
     if found.is_empty() { passed(Json::Null) } else { failed(reason, json!({name: found})) }
+}
+
+/// The field `contexts` of the overview: the port of this API, for a user that may see the figures of the node.
+pub fn contexts(ctx: &mut Context<'_>) -> Vec<Json> {
+    let is_visible = may_see_figures(ctx);
+    let server = ctx.executor.server();
+    let ports = server.process.ports().into_iter().filter(|(port, _)| is_visible && *port == Port::AmqpHttp);
+    let row = |(_, number): (Port, u16)| json!({"node": own_node(server), "description": "RabbitMQ Management", "path": "/", "port": number.to_string()});
+    ports.map(row).collect()
+}
+
+fn may_see_figures(ctx: &mut Context<'_>) -> bool {
+    may(ctx.executor.session(), &[b"INFO"]) || tags::has(ctx, Tag::Monitoring)
+}
+
+/// Answers the deprecated `healthchecks/node`: whether there is a quorum, and whether the named node runs.
+pub fn check_node(ctx: &mut Context<'_>, name: Option<&str>) -> Answer {
+    if let Some(name) = name {
+        let Some(node) = nodes(ctx).into_iter().find(|one| one["name"] == name) else { return Answer::missing() };
+        if node["running"] == false {
+            return failed_if(Some("the node is not running"));
+        }
+    }
+    check(ctx.executor.server(), &["is-in-service"])
 }
 
 /// Answers `aliveness-test` at the leader of a virtual host's shard: whether a message could be published now.

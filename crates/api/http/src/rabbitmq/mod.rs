@@ -10,7 +10,7 @@
 //! | `users[/name]`, `permissions[/vhost/user]` | users (`users.rs`) |
 //! | `topic-permissions[/vhost/user]` | topic permissions (`topics.rs`) |
 //! | `definitions[/vhost]` | an export (`definitions/`) |
-//! | `nodes[/name]`, `health/checks/*`, `aliveness-test/vhost` | alarms and health checks (`health.rs`) |
+//! | `nodes[/name]`, `health/checks/*`, `healthchecks/node[/name]`, `aliveness-test/vhost` | alarms and health checks (`health.rs`) |
 //!
 //! Listings and totals include only what the user may see (`api_amqp::access`, `tags.rs`). `listing.rs` filters and paginates them.
 //! `shards.rs` asks the shards of detached databases. `native.rs` offers some of this in `/v1`. `startup.rs` imports
@@ -207,6 +207,9 @@ pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
     if let (Method::Delete, ["vhosts", name], 204) = (request.method, &segments[..], answer.status) {
         Box::pin(users::forget_vhost(ctx, name)).await?;
     }
+    if let (Method::Put, ["vhosts", name], 201) = (request.method, &segments[..], answer.status) {
+        Box::pin(users::grant_to_creator(ctx, name)).await?;
+    }
     if let Some(items) = answer.body.as_array_mut().filter(|_| only_reads(request)) {
         answer = match listing::arrange(request, std::mem::take(items)) {
             Ok(listing) => Answer::new(200, listing),
@@ -273,6 +276,9 @@ async fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, CallEr
         }
         ["aliveness-test", _] => {
             return Ok(vhosts.first().map_or_else(Answer::missing, |_| health::aliveness(ctx.executor.server())));
+        }
+        ["healthchecks", "node"] | ["healthchecks", "node", _] => {
+            return Ok(health::check_node(ctx, segments.get(2).copied()));
         }
         ["connections" | "channels", ..] => clients::read(ctx, segments),
         [resource] | [resource, _] if ABSENT.contains(&resource) => Some(json!([])),
@@ -433,6 +439,7 @@ async fn overview(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<Json, Call
         "product_version": env!("CARGO_PKG_VERSION"),
         "cluster_name": "larder",
         "node": own_node(ctx.executor.server()),
+        "contexts": health::contexts(ctx),
         "disable_stats": false,
         "rates_mode": "basic",
         "message_stats": rates::sum_of(&all),

@@ -222,6 +222,26 @@ async fn handle_permission(
     finish(ctx, name, &change, !existed, report).await
 }
 
+/// Gives the user that has created a virtual host all permissions there, as RabbitMQ does. A user with other rules than
+/// an import gives keeps them unchanged.
+pub async fn grant_to_creator(ctx: &mut Context<'_>, vhost: &str) -> Result<(), CallError> {
+    let found = find_vhost(ctx, vhost).await;
+    let _one_at_a_time = CHANGING.lock().await;
+    let name = text(ctx.executor.session().user.name());
+    let (Ok(Some(vhost)), Ok(mut change)) = (found, begin(ctx, &name)) else { return Ok(()) };
+    // The user has been deleted meanwhile.
+    if change.is_new {
+        return Ok(());
+    }
+    let scope = scope_of(&vhost);
+    let permission = json!({"user": name, "vhost": vhost.name, "configure": ".*", "write": ".*", "read": ".*"});
+    change.remove_permission(&scope);
+    change.set_permission(&scope, &permission, &[], &mut Report::default());
+    commit(ctx, &name, &change).await?;
+    store(ctx);
+    Ok(())
+}
+
 /// Removes the permissions for a deleted virtual host. Otherwise they would apply to a later one of that name.
 pub async fn forget_vhost(ctx: &mut Context<'_>, vhost: &str) -> Result<(), CallError> {
     let _one_at_a_time = CHANGING.lock().await;
