@@ -95,7 +95,9 @@ def test_a_queue_has_the_sizes_and_the_first_timestamp_of_its_messages(broker, c
 
 def test_a_long_queue_has_sizes_only_if_it_records_them(broker, channel):
     unconfirmed = channel.connection.channel()
-    for arguments, expected in (({}, ["absent"] * 4), ({"x-max-length-bytes": 1 << 30}, [20_002, 20_002, 0, 0])):
+    sizes = [20_002, 20_002, 0, 0]
+    for version, arguments, expected in ((3, {}, ["absent"] * 4), (3, {"x-max-length-bytes": 1 << 30}, sizes), (4, {}, sizes)):
+        assert broker.call("CONFIG", "SET", "amqp-rabbitmq-version", version) == b"OK"
         unconfirmed.queue_declare("q", arguments=arguments)
         for _ in range(10_001):
             unconfirmed.basic_publish("", "q", b"xy")

@@ -66,7 +66,8 @@ pub fn address(
         return Destination { routed: routed.clone(), terms, ttl, is_persistent };
     }
     let policy = &routed.policy;
-    let priority = RabbitmqVersion::of(&broker.server).priority(policy, properties.priority);
+    let version = RabbitmqVersion::of(&broker.server);
+    let priority = version.priority(policy, properties.priority);
     let ttl_ms = policy.ttl_ms.into_iter().chain(expiration_ms).min();
     // What removes the expired message, in the notation of AMQP PUBLISH.
     let expiry = match ttl_ms {
@@ -83,6 +84,8 @@ pub fn address(
     if let Some(bytes_max) = policy.length_bytes_max {
         // The queue counts bytes even if it drops messages instead of refusing them.
         terms = if policy.refuses { format!("{terms} {bytes_max} - 1") } else { terms + " 0" };
+    } else if version.records_sizes() {
+        terms += " 0";
     }
     let ttl = ttl_ms.filter(|_| expiry != 0).map(Duration::from_millis);
     Destination { routed: routed.clone(), terms, ttl, is_persistent }

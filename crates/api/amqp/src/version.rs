@@ -1,4 +1,5 @@
-//! What depends on `amqp-rabbitmq-version`: the delivery limit, the requeueing and the priorities of quorum queues.
+//! What depends on `amqp-rabbitmq-version`: the delivery limit, the requeueing and the priorities of quorum queues,
+//! and which messages have a recorded size.
 //!
 //! The setting can change at any time, so a [`Policy`] has only what was declared, and each use asks here.
 //!
@@ -44,6 +45,11 @@ impl RabbitmqVersion {
     /// Whether a message that its consumer requeues goes to the back. Without a limit, it would otherwise block the queue for good.
     pub fn requeues_at_back(self, policy: &Policy) -> bool {
         self.affects(policy) && self.delivery_limit(policy).is_none()
+    }
+
+    /// Whether every queue records the sizes of its messages. Then a `max-length-bytes` that is set later counts them, too.
+    pub fn records_sizes(self) -> bool {
+        self == RabbitmqVersion::Four
     }
 
     /// Whether the queue has a high and a normal priority, which take turns.
