@@ -277,9 +277,11 @@ impl<'c> Callee<'c> {
                     Ok(Some(_)) | Err(_) => return Outcome::Unknown,
                 }
             }
+            // A script must not publish twice.
             if call.shares_reply_memory
                 && std::mem::take(&mut executor.scratch.memory.has_exceeded_receiver)
                 && executor.has_failed_without_effect(caller.ends.last().copied().unwrap_or(0), written_before)
+                && !(executor.session.has_unsent_messages && previous.is_none_or(|row| row.spec.scope != Scope::Keys))
             {
                 return Outcome::TooLarge;
             }
@@ -335,11 +337,9 @@ impl Executor {
             || (may_write && self.session.receipts.as_deref().is_some_and(Receipts::is_crowded))
     }
 
-    /// Whether the last command, whose reply begins at `start`, can run again as if for the first time.
+    /// Whether the last command, whose reply begins at `start`, has replied with an error and written nothing.
     fn has_failed_without_effect(&self, start: usize, written_before: Position) -> bool {
-        self.out.get(start) == Some(&b'-')
-            && self.session.written == written_before
-            && !self.session.has_unsent_messages
+        self.out.get(start) == Some(&b'-') && self.session.written == written_before
     }
 
     /// Starts the disk reads for the remaining commands of a call.
