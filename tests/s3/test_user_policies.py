@@ -384,6 +384,21 @@ def test_a_user_manages_only_its_own_keys_and_not_with_a_limited_key(server):
         assert "no such user" in str(client.call("ACCESSKEY", "ADD", "root key"))
 
 
+def test_a_limited_key_cannot_lift_its_limits(server):
+    manager, everything = user_with(server, "consoleAdmin")[0], {"Effect": "Allow", "Action": "admin:*"}
+    expires = ("EXPIRES", 1 << 50)
+    for owner in ("root key", manager):
+        for key in (key_with(server, owner, everything), key_with(server, owner, options=expires)):
+            for method, path in [
+                ("PUT", "add-service-account"),
+                ("POST", f"update-service-account?accessKey={key}"),
+                ("PUT", "add-user?accessKey=heir"),
+                ("PUT", f"set-user-or-group-policy?policyName=readwrite&userOrGroup={manager}&isGroup=false"),
+            ]:
+                assert admin(server, method, path, key=key) == DENIED, (owner, path)
+            assert "servers" in admin(server, "GET", "info", key=key)
+
+
 def test_the_policies_of_a_group_apply_to_its_members(start_server):
     server = start_server("--s3-buckets box", kind=RootKeyServer)
     user = user_with(server, "writeonly")[0]

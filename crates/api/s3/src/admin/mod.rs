@@ -233,6 +233,10 @@ impl AdminRoute {
         }
         api.ensure_slot()?;
         let requester = api.requester();
+        // A new user, policy or key would outlast its limits.
+        if requester.has_limited_key() && request.method != Method::GET {
+            return Err(s3_error!(AccessDenied, "a key with a policy or an expiry time can only read the admin API"));
+        }
         let decision = api.decide_for_key(|user| user.decide_admin(self.operation.actions(query)));
         let is_undecided = decision == Decision::Neither;
         let has_action =

@@ -126,6 +126,10 @@ impl Condition {
             let plain = operator.strip_suffix("IfExists");
             let (positive, is_negated) = match plain.unwrap_or(operator) {
                 known @ ("StringEquals" | "StringLike" | "IpAddress" | "Bool") => (known, false),
+                // Without a key, nothing would show that the policy needs a feature.
+                "Null" if keys.as_object().is_some_and(serde_json::Map::is_empty) => {
+                    return Err("Null needs a key".into());
+                }
                 "Null" if plain.is_none() => ("Null", false),
                 "StringNotEquals" => ("StringEquals", true),
                 "StringNotLike" => ("StringLike", true),
