@@ -25,7 +25,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "3",
         reload: Shared,
         group: Network,
-        summary: "With 4, quorum queues have a default delivery limit of 20 and two priorities, and requeue at the back without a limit, as in RabbitMQ 4",
+        summary: "With 4, quorum queues have a default delivery limit of 20 and two priorities, and requeue at the back without a limit, as in RabbitMQ 4. All queues then record the sizes of their messages",
         ..CLUSTER
     },
     Setting {
