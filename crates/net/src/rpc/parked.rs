@@ -55,7 +55,7 @@ impl ParkedAnswer {
         Ok(file.ok().map(|file| ParkedAnswer { file: Arc::new(file), bytes }))
     }
 
-    /// Waits for memory, and reads the body. Returns `None` if the disk fails, or after [`WAIT_MAX`].
+    /// Waits for memory, and reads the body. Returns `None` if the disk fails, or if the wait is too long.
     pub async fn load(self) -> Option<Vec<u8>> {
         let deadline = Instant::now() + WAIT_MAX;
         while Instant::now() < deadline {
