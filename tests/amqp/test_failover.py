@@ -620,6 +620,7 @@ def test_before_the_upgrade_a_new_leader_closes_connections_and_requeues(start_c
         assert count(channel, queue) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_a_connection_that_an_operator_closes_gets_code_320(cluster, role):
     node = getattr(cluster, role)()
