@@ -25,6 +25,7 @@ REFUSALS = {
     "cursor or pattern": "CROSSSLOT .* may use any of its keys",
     "not on copies": "CROSSSLOT .* cannot be part of",
 }
+BLAMED = re.compile(r"EXECABORT .* \(in '(.+?)' on '(.+)'\)")
 
 
 class Crossed(Exception):
@@ -52,7 +53,24 @@ class ShardEpisode(Episode):
         def folded(ours: object, theirs: object) -> object:
             return theirs if isinstance(ours, Refused) and str(ours).lower() == str(theirs).lower() else ours
 
+        if commands and commands[-1] == [b"EXEC"] and BLAMED.search(str(larder[-1])):
+            redis = [*redis[:-1], self._later_abort(commands, larder[-1], redis[-1])]
         super()._compare(commands, list(map(folded, larder, redis)), redis)
+
+    def _later_abort(self, commands: list, wanted: object, reply: object) -> object:
+        """Repeats an aborted transaction on the single node without each command that it blames, until it gives `wanted`.
+
+        If commands fail in several shards, the cluster may name any of them. Returns the last reply.
+        """
+        commands = list(commands)
+        while str(reply).lower() != str(wanted).lower() and (blamed := BLAMED.search(str(reply))):
+            name, key = (part.encode() for part in blamed.groups())
+            failed = [words for words in commands if words[0].lower() == name and key in words[1:]]
+            if not failed:
+                break
+            commands.remove(failed[0])
+            reply = self.redis.pipeline(commands)[-1]
+        return reply
 
 
 def with_declared_keys(words: list) -> list:
