@@ -159,15 +159,21 @@ fn take(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// # Errors
 /// None of them may, or only some, and the command may not do less.
 pub(super) fn leasable_count(call: &mut Call<'_>, key: &[u8], count: usize) -> Result<usize, Error> {
-    if call.refuse_growth != Some(Shortage::KeyMemory) || !call.checks_process_memory() {
+    if !call.checks_process_memory() {
         return Ok(count);
     }
+    let is_short = call.refuse_growth == Some(Shortage::KeyMemory);
     let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().is_delivery_paused()) else {
         return Ok(count);
     };
     let free_count = LEASES_MIN.saturating_sub(queue.leased_count());
-    let bytes = budget::UNMEASURED_BYTES_MAX + queue.leased_count() * RETURNED_LEASE_BYTES;
-    if count.min(queue.len()) <= free_count || budget::has_room_to_grow(bytes, 0) {
+    let returned_bytes = queue.leased_count() * RETURNED_LEASE_BYTES;
+    // A shortage begins at the margin of the process, which is too late for the return of many leases.
+    let must_measure = is_short || budget::UNMEASURED_BYTES_MAX < returned_bytes;
+    if !must_measure
+        || count.min(queue.len()) <= free_count
+        || budget::has_room_to_grow(budget::UNMEASURED_BYTES_MAX + returned_bytes, 0)
+    {
         Ok(count)
     } else if 0 < free_count && call.may_do_less() {
         Ok(free_count)
