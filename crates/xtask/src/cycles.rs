@@ -1,4 +1,4 @@
-//! Rule on `keyspace`, `values` and the crates between `config` and `server`: none has a large import cycle.
+//! Rule on every crate: none has a large import cycle.
 //!
 //! A cycle is a set of files of which each imports all the others, directly or not: a strongly connected component.
 //! Such files can only be understood and moved together. [`crate::imports`] defines what an import is.
@@ -12,23 +12,13 @@ use std::path::Path;
 
 /// Most files in an import cycle.
 const CYCLE_FILES_MAX: usize = 35;
-/// The rule applies to the crates in these folders.
-const FOLDERS: &[&str] = &[
-    "crates/api",
-    "crates/clients",
-    "crates/cluster",
-    "crates/datadir",
-    "crates/keyspace",
-    "crates/net",
-    "crates/ops",
-    "crates/service",
-    "crates/values",
-];
+/// The crates that are reported, but may still have a larger cycle.
+const EXEMPT: &[&str] = &["crates/engine", "crates/node"];
 
 /// The broken rules, as text.
 pub fn problems(sources: &[Source]) -> Vec<String> {
     let mut problems = Vec::new();
-    for src in source_folders(sources) {
+    for src in source_folders(sources).into_iter().filter(|src| !EXEMPT.iter().any(|folder| src.starts_with(folder))) {
         for cycle in cycles(&imports::graph(sources, src)).iter().filter(|cycle| CYCLE_FILES_MAX < cycle.len()) {
             let (src, count, files) = (src.display(), cycle.len(), list(cycle));
             problems.push(format!("{src}: an import cycle of {count} files, more than {CYCLE_FILES_MAX}: {files}"));
@@ -57,13 +47,10 @@ pub fn report(sources: &[Source], crate_name: Option<&str>) -> Vec<String> {
     lines
 }
 
-/// The `src` folders of the crates to which the rule applies.
-fn source_folders(sources: &[Source]) -> BTreeSet<&Path> {
-    let roots = sources.iter().map(|source| &source.path).filter(|path| path.ends_with("src/lib.rs"));
-    roots
-        .filter(|path| FOLDERS.iter().any(|folder| path.starts_with(folder)))
-        .filter_map(|path| path.parent())
-        .collect()
+/// The `src` folders of all crates.
+pub fn source_folders(sources: &[Source]) -> BTreeSet<&Path> {
+    let is_root = |path: &&Path| path.ends_with("src/lib.rs") || path.ends_with("src/main.rs");
+    sources.iter().map(|source| source.path.as_path()).filter(is_root).filter_map(Path::parent).collect()
 }
 
 fn lines_count(sources: &[Source], src: &Path) -> usize {
@@ -107,11 +94,18 @@ mod tests {
     #[test]
     fn the_largest_cycle_is_allowed_and_one_file_more_is_not() {
         assert_eq!(problems(&chain("crates/net", CYCLE_FILES_MAX, 0)), [""; 0]);
-        for folder in ["crates/net", "crates/api/new"] {
+        for folder in ["crates/new", "crates/api/new"] {
             let said = problems(&chain(folder, CYCLE_FILES_MAX + 1, 0));
             assert_eq!(said.len(), 1, "{said:?}");
             assert!(said[0].starts_with(folder) && said[0].contains("36 files") && said[0].contains(" f35.rs"));
         }
+    }
+
+    #[test]
+    fn a_program_without_a_library_is_checked() {
+        let mut sources = chain("crates/new", CYCLE_FILES_MAX + 1, 0);
+        sources.last_mut().expect("the chain has a root").path.set_file_name("main.rs");
+        assert_eq!(problems(&sources).len(), 1);
     }
 
     #[test]

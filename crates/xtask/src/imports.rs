@@ -41,11 +41,15 @@ enum Target<'s> {
 
 /// Returns the imports between the files in `src`, the source folder of a crate. Files of tests are left out.
 pub fn graph<'s>(sources: &'s [Source], src: &Path) -> Graph<'s> {
-    let files: BTreeMap<Segments<'s>, (&Path, &str)> = sources
+    let mut files: BTreeMap<Segments<'s>, (&Path, &str)> = sources
         .iter()
         .filter_map(|source| Some((source.path.strip_prefix(src).ok()?, source.text.as_str())))
         .map(|(file, text)| (module_of(file), (file, text)))
         .collect();
+    // In a crate without `lib.rs`, the root is `main.rs`.
+    if let Some(main) = files.remove(&vec!["main"]) {
+        files.entry(Segments::new()).or_insert(main);
+    }
     let (mut modules, mut declared) = (Modules::new(), vec![Segments::new()]);
     while let Some(name) = declared.pop() {
         if let Some((file, text)) = files.get(&name) {

@@ -1,48 +1,24 @@
-//! Rule on the crates `cluster` and `keyspace`: a folder imports only the folders below it in the list of its crate.
+//! Rule on the crates that have layers: a folder imports only the folders below it in the list of its crate.
 
 use crate::sources::Source;
 use std::path::Path;
 
-/// The folders and files of [`CLUSTER_ROOT`], the topmost first.
-const CLUSTER_LAYERS: &[&str] = &[
-    "lib",
-    "start",
-    "dispatch",
-    "node_hooks",
-    "admin",
-    "verify",
-    "membership",
-    "shards",
-    "replicas",
-    "blobs",
-    "forwarding",
-    "member",
+/// The `src` folder of each crate that has layers, and its folders and files, the topmost first.
+#[rustfmt::skip]
+const LAYERS: &[(&str, &[&str])] = &[
+    ("crates/cluster/src", &[
+        "lib", "start", "dispatch", "node_hooks", "admin", "verify", "membership", "shards", "replicas", "blobs",
+        "forwarding", "member",
+    ]),
+    ("crates/keyspace/src", &[
+        "lib", "checksums", "digest", "checkpoint", "replay", "read_ahead", "prefetch", "eviction", "tx", "shard",
+        "partition", "database", "key_file", "record", "index",
+    ]),
 ];
-const CLUSTER_ROOT: &str = "crates/cluster/src";
-
-/// The same for [`KEYSPACE_ROOT`].
-const KEYSPACE_LAYERS: &[&str] = &[
-    "lib",
-    "checksums",
-    "digest",
-    "checkpoint",
-    "replay",
-    "read_ahead",
-    "prefetch",
-    "eviction",
-    "tx",
-    "shard",
-    "partition",
-    "database",
-    "key_file",
-    "record",
-    "index",
-];
-const KEYSPACE_ROOT: &str = "crates/keyspace/src";
 
 /// The forbidden imports, as text.
 pub fn problems(sources: &[Source]) -> Vec<String> {
-    [problems_in(sources, CLUSTER_ROOT, CLUSTER_LAYERS), problems_in(sources, KEYSPACE_ROOT, KEYSPACE_LAYERS)].concat()
+    LAYERS.iter().flat_map(|(root, layers)| problems_in(sources, root, layers)).collect()
 }
 
 fn problems_in(sources: &[Source], root: &str, layers: &[&str]) -> Vec<String> {
@@ -75,7 +51,10 @@ mod tests {
         let said = |file: &str, text: &str| {
             let root = "mod admin; mod member; mod shards; mod unlisted; pub use admin::View;";
             let files = [("lib.rs", root), ("admin/mod.rs", ""), ("member/mod.rs", ""), (file, text)];
-            problems(&files.map(|(file, text)| Source { path: Path::new(CLUSTER_ROOT).join(file), text: text.into() }))
+            problems(
+                &files
+                    .map(|(file, text)| Source { path: Path::new("crates/cluster/src").join(file), text: text.into() }),
+            )
         };
         assert_eq!(said("shards/mod.rs", "use crate::member::State;"), [""; 0]);
         for planted in ["use crate::admin::View;", "use crate::View;"] {
@@ -92,7 +71,8 @@ mod tests {
             ("partition.rs", "use crate::key_file::KeyFile;"),
             ("key_file/mod.rs", "use crate::partition::Partition;"),
         ];
-        let sources = files.map(|(file, text)| Source { path: Path::new(KEYSPACE_ROOT).join(file), text: text.into() });
+        let sources =
+            files.map(|(file, text)| Source { path: Path::new("crates/keyspace/src").join(file), text: text.into() });
         let expected = "crates/keyspace/src/key_file/mod.rs: imports partition.rs, which is in a higher layer";
         assert_eq!(problems(&sources), [expected]);
     }

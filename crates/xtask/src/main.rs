@@ -4,6 +4,7 @@
 //! see `docs/testing.md`.
 
 mod areas;
+mod compat;
 mod cycles;
 mod dist;
 mod edges;
@@ -39,8 +40,8 @@ usage: cargo xtask <chore>
   dist    builds a release with LTO and writes what people install to target/dist: an archive, a Debian package, a
           wheel, npm packages and their checksums; `dist PROGRAM` packs that program instead
   notices prints the licence texts of the libraries in the program, which `dist` puts into every package
-  tidy    crate edges, layers of folders, import cycles, headers, sizes, unfinished code, dead files, links of documents
-  cycles  prints the largest import cycle of each crate that `tidy` limits; `cycles CRATE` adds the imports in it
+  tidy    crate edges, layers of folders, import cycles, importers of `compat`, headers, sizes, unfinished code, dead files, links of documents
+  cycles  prints the largest import cycle of each crate; `cycles CRATE` adds the imports in it
 ";
 
 /// The package `larder` has no code of its own: its program is that of `server`, under the same name.

@@ -3,7 +3,7 @@
 //! Deliberately not here: matters of taste. Each rule is in a file of its own, with a test that breaks it on purpose.
 
 use crate::step::Failure;
-use crate::{cycles, edges, layers, links, sources};
+use crate::{compat, cycles, edges, layers, links, sources};
 
 /// Every place where the repository breaks its own rules, as text.
 pub fn problems() -> Result<Vec<String>, Failure> {
@@ -12,6 +12,7 @@ pub fn problems() -> Result<Vec<String>, Failure> {
     problems.extend(sources::problems(&sources));
     problems.extend(layers::problems(&sources));
     problems.extend(cycles::problems(&sources));
+    problems.extend(compat::problems(&sources));
     problems.extend(links::problems(&links::documents()?));
     Ok(problems)
 }
