@@ -141,8 +141,6 @@ pub struct Executor {
     earlier_writes: (Position, u64),
     origin: Origin,
     ignores_memory_limit: bool,
-    /// The command of a call has ended with `End::Forwarded` because its script has [strayed](engine::run::Retry::Strayed).
-    has_strayed: bool,
     /// This executor works for the one that has paused all clients.
     pub(crate) ignores_pause: bool,
     admission: observe::Admission,
@@ -245,7 +243,6 @@ impl Executor {
             earlier_writes: (Position::ZERO, 0),
             origin,
             ignores_memory_limit: false,
-            has_strayed: false,
             ignores_pause: false,
             fails_during_pause: false,
             credentials: None,
@@ -358,7 +355,7 @@ impl Executor {
     }
 
     /// Keeps all commands in this server's shard, for a protocol whose state in memory belongs to it. Once the selected database
-    /// has left, they end with `Forwarded`, as after a change of leader.
+    /// has left, they end with `NotLeader`, as after a change of leader.
     pub fn pin_to_shard(&mut self) {
         self.is_pinned = true;
     }

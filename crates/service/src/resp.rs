@@ -138,7 +138,11 @@ impl Connection {
         let end = loop {
             match self.run_and_reply(&mut batch).await {
                 Ok(()) => {}
-                Err(End::Forwarded) if Box::pin(self.forward(&mut batch)).await => {}
+                Err(end) if end.moves_connection() => {
+                    if !Box::pin(self.forward(&mut batch)).await {
+                        break End::Forwarded;
+                    }
+                }
                 Err(end) => break end,
             }
         };
@@ -174,7 +178,7 @@ impl Connection {
                         self.executor.begin_pipeline();
                     }
                     if self.executor.session.has_first_node && self.may_return() {
-                        return Err(End::Forwarded);
+                        return Err(End::HandBack);
                     }
                 }
                 self.read(bytes_missing, batch).await
@@ -227,14 +231,14 @@ impl Connection {
                     match ended {
                         // The next command may depend on what the first node has kept, such as watched keys.
                         Ok(None) if self.executor.session.has_first_node && self.may_return() => {
-                            return Ok(Next::Close(End::Forwarded));
+                            return Ok(Next::Close(End::HandBack));
                         }
                         Ok(None) => {}
                         Ok(Some(end)) => return Ok(Next::Close(end)),
-                        Err(End::Forwarded) => {
+                        Err(end) if end.moves_connection() => {
                             // The node that goes on with this client begins with this command.
                             self.done = command.start;
-                            return Ok(Next::Close(End::Forwarded));
+                            return Ok(Next::Close(end));
                         }
                         Err(end) => return Err(end),
                     }

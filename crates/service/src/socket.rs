@@ -39,7 +39,7 @@ const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 const LINGER_TIME_MAX: Duration = Duration::from_secs(30);
 const LINGER_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Why a connection ends. Only the log uses it.
+/// Why this node stops serving a connection, or a command of it.
 #[derive(Debug)]
 pub enum End {
     /// The client closed it, or asked for it (QUIT).
@@ -54,8 +54,26 @@ pub enum End {
     TooSlow,
     /// The network failed.
     Io,
-    /// Another node of the cluster serves the client now.
+    /// This replica does not lead the shard that has the keys, and the command has not run. The protocol forwards the
+    /// connection, or the caller repeats its call.
+    NotLeader,
+    /// The client's first node must take its forwarded connection back. The command, if there is one, has not run.
+    HandBack,
+    /// The handshake is complete. From now on, this node is a proxy for a session that runs on the leader.
+    StartProxy,
+    /// Another node has served the forwarded connection to its end.
     Forwarded,
+    /// The script of a call has [used a key in another slot](engine::run::Retry::Strayed), and has changed nothing.
+    Strayed,
+    /// The caller has canceled a call before its command ran.
+    Canceled,
+}
+
+impl End {
+    /// Whether the connection continues on another node.
+    pub fn moves_connection(&self) -> bool {
+        matches!(self, End::NotLeader | End::HandBack)
+    }
 }
 
 impl From<io::Error> for End {
@@ -175,14 +193,14 @@ impl Socket {
     /// If the client has a first node, waits until there is something to read. Call it between two requests.
     ///
     /// # Errors
-    /// `Forwarded`: the first node has recalled the connection. Otherwise as [`Socket::read_more`].
+    /// `HandBack`: the first node has recalled the connection. Otherwise as [`Socket::read_more`].
     pub async fn await_request(&mut self) -> Result<(), End> {
         let Some(stream) = self.stream.forwarded().filter(|_| self.read_ahead.is_empty()) else { return Ok(()) };
         poll_fn(|ctx| match stream.poll_readable(ctx) {
             Poll::Pending if self.client.is_killed(ctx) || (self.client.is_quiet() && !stream.is_recalled()) => {
                 Poll::Ready(Err(End::Killed))
             }
-            Poll::Pending if stream.is_recalled() => Poll::Ready(Err(End::Forwarded)),
+            Poll::Pending if stream.is_recalled() => Poll::Ready(Err(End::HandBack)),
             readable => readable.map_err(End::from),
         })
         .await

@@ -229,13 +229,13 @@ impl AmqpConnection {
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
-                Err(End::Forwarded) if let Some(settings) = self.relay_settings.take() => {
+                Err(End::StartProxy) if let Some(settings) = self.relay_settings.take() => {
                     return Box::pin(self.continue_as_relay(*settings, input)).await;
                 }
-                Err(End::Forwarded) if let Some(db) = self.elsewhere => {
+                Err(End::NotLeader) if let Some(db) = self.elsewhere => {
                     return Box::pin(self.continue_in_shard(db, input)).await;
                 }
-                Err(End::Forwarded) if self.stage == Stage::Start && !self.is_replayed => {
+                Err(End::NotLeader) if self.stage == Stage::Start && !self.is_replayed => {
                     if Box::pin(self.hand_over(&mut input)).await != ForwardResult::BecameLeader {
                         break End::Forwarded;
                     }

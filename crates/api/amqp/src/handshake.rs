@@ -104,7 +104,7 @@ impl AmqpConnection {
                 let server = self.executor.server();
                 // With several shards, only connection.open tells which leader is needed.
                 if server.must_forward() && !server.has_other_shards() && !self.is_replayed && !self.needs_relay() {
-                    return Err(End::Forwarded.into());
+                    return Err(End::NotLeader.into());
                 }
                 write_method(&mut self.handshake, 0, method);
                 let (channel_max, frame_max, heartbeat) = (CHANNEL_MAX, FRAME_BYTES_MAX, HEARTBEAT_SECONDS);
@@ -129,7 +129,7 @@ impl AmqpConnection {
             }
             (Method::Open { vhost, .. }, Stage::Open) if self.needs_relay() => {
                 self.relay_settings = Some(Box::new(self.settings_for(vhost).await?));
-                return Err(End::Forwarded.into());
+                return Err(End::StartProxy.into());
             }
             (Method::Open { vhost, .. }, Stage::Open) => {
                 write_method(&mut self.handshake, 0, method);
@@ -198,7 +198,7 @@ impl AmqpConnection {
         self.ensure_unspread(&name, db)?;
         let Some(vhost) = vhost else {
             self.elsewhere = Some(db);
-            return Err(End::Forwarded.into());
+            return Err(End::NotLeader.into());
         };
         self.handshake = Vec::new();
         self.reply_secret = RealEntropy.random_u64().map_err(End::from)?;

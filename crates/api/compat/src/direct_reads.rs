@@ -34,9 +34,9 @@ pub fn applies(server: &Server, port: Port, request: &Request<'_>) -> bool {
 /// Serves a request for which [`applies`] is true.
 ///
 /// # Errors
-/// `Forwarded` if the leader must serve it.
+/// `NotLeader` if the leader must serve it.
 pub async fn serve(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
-    try_serve(ctx).await.ok_or_else(|| End::Forwarded.into())
+    try_serve(ctx).await.ok_or_else(|| End::NotLeader.into())
 }
 
 async fn try_serve(ctx: &mut RequestContext<'_>) -> Option<()> {

@@ -180,7 +180,7 @@ impl GearmanConnection {
     /// only it waited for.
     pub(super) async fn stop_waiting(&mut self, end: &End) {
         let unwanted = self.hub.leave(&self.mailbox);
-        if matches!(end, End::Killed | End::Forwarded) {
+        if matches!(end, End::Killed | End::NotLeader | End::Forwarded) {
             return;
         }
         let mut executor = self.executor.detached();

@@ -104,11 +104,11 @@ impl GearmanConnection {
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
-                Err(End::Forwarded) if self.tie.is_none() && self.executor.server().has_other_shards() => {
+                Err(End::NotLeader) if self.tie.is_none() && self.executor.server().has_other_shards() => {
                     self.hub.remove_worker(client);
                     return Box::pin(self.continue_in_shard(input)).await;
                 }
-                Err(End::Forwarded) if self.tie.is_none() => {
+                Err(End::NotLeader) if self.tie.is_none() => {
                     if Box::pin(forward(&mut self.executor, &mut self.socket, Port::Gearman, &mut input)).await
                         != ForwardResult::BecameLeader
                     {
@@ -150,7 +150,7 @@ impl GearmanConnection {
             return Err(End::Protocol);
         }
         if server.must_forward() || !server.has_whole(DB) {
-            return Err(End::Forwarded);
+            return Err(End::NotLeader);
         }
         let session = self.executor.session();
         if let Err(quota) = session.slot.take(&session.user) {

@@ -97,8 +97,9 @@ pub struct HttpConnection {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Routing {
     Here,
-    /// The leader, or the node that the client connected to.
-    Elsewhere,
+    Leader,
+    /// The node that the client connected to.
+    FirstNode,
     /// This follower, if the leader agrees.
     Blob,
     /// It depends on the body, which has not arrived yet.
@@ -109,10 +110,8 @@ enum Routing {
 struct RequestsRun {
     /// Bytes of the buffer that are processed.
     bytes: usize,
-    /// The connection must close.
-    closes: bool,
-    /// The next request must be served by another node of the cluster.
-    needs_forwarding: bool,
+    /// Set if this node serves no further request.
+    end: Option<End>,
 }
 
 /// A body that was received.
@@ -152,7 +151,7 @@ impl HttpConnection {
         let end = loop {
             match self.serve_batch(&mut input, &mut heads).await {
                 Ok(()) => {}
-                Err(End::Forwarded) => {
+                Err(end) if end.moves_connection() => {
                     (heads, self.has_called) = (HeadReader::default(), false);
                     self.executor.set_stays(false);
                     self.executor.set_calls_leader(false);
@@ -195,7 +194,7 @@ impl HttpConnection {
         let mut buffers = RequestBuffers::take();
         // If this function returns early, the connection ends and the buffers are freed.
         self.executor.exchange_replies(&mut buffers.replies);
-        let RequestsRun { bytes, closes, needs_forwarding } = self.run_requests(&mut buffers, input, heads).await?;
+        let RequestsRun { bytes, end } = self.run_requests(&mut buffers, input, heads).await?;
         self.executor.exchange_replies(&mut buffers.replies);
         buffers.give_back();
         self.body_memory.force(0);
@@ -205,14 +204,14 @@ impl HttpConnection {
             input.drain(..bytes);
         }
         self.flush().await?;
-        if needs_forwarding {
-            return Err(End::Forwarded);
+        match end {
+            None => self.read(input).await,
+            Some(End::Closed) => {
+                Box::pin(self.linger(input)).await;
+                Err(End::Closed)
+            }
+            Some(end) => Err(end),
         }
-        if closes {
-            Box::pin(self.linger(input)).await;
-            return Err(End::Closed);
-        }
-        self.read(input).await
     }
 
     /// Handles every request that has arrived.
@@ -230,20 +229,20 @@ impl HttpConnection {
             }
             let (head, headers) = match heads.read(&input[start..]) {
                 Ok(Some(parsed)) => parsed,
-                Ok(None) => return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: false }),
+                Ok(None) => return Ok(RequestsRun { bytes: start, end: None }),
                 Err(error) => {
                     self.executor.begin();
                     buffers.response.begin(false);
                     refuse(&mut buffers.response, status_of(error), &error.to_string());
                     self.finish(&mut buffers.response, true, true).await?;
-                    return Ok(RequestsRun { bytes: input.len(), closes: true, needs_forwarding: false });
+                    return Ok(RequestsRun { bytes: input.len(), end: Some(End::Closed) });
                 }
             };
             let request = Request::new(&head, headers);
             if self.socket.client().is_provisional()
                 && !Box::pin(self.claim_slot(&request, &mut buffers.response)).await?
             {
-                return Ok(RequestsRun { bytes: input.len(), closes: true, needs_forwarding: false });
+                return Ok(RequestsRun { bytes: input.len(), end: Some(End::Closed) });
             }
             let after_head = start + head.bytes;
             self.executor.set_calls_leader(false);
@@ -269,13 +268,15 @@ impl HttpConnection {
                 break;
             }
             self.head_deadline = None;
-            if routing == Routing::Elsewhere {
-                return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: true });
+            match routing {
+                Routing::Leader => return Ok(RequestsRun { bytes: start, end: Some(End::NotLeader) }),
+                Routing::FirstNode => return Ok(RequestsRun { bytes: start, end: Some(End::HandBack) }),
+                _ => {}
             }
             self.needs_no_commit =
                 (self.needs_no_commit || self.out.is_empty()) && placement::needs_no_commit(self.port, request.path);
             let (taken, is_whole) = match self.request(buffers, &head, &request, &input[after_head..]).await {
-                Err(End::Forwarded) => return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: true }),
+                Err(end) if end.moves_connection() => return Ok(RequestsRun { bytes: start, end: Some(end) }),
                 Err(End::Killed) if self.socket.client().is_stopping() => refuse_for_stop(buffers, &request),
                 served => served?,
             };
@@ -293,16 +294,16 @@ impl HttpConnection {
                     .await
                 {
                     // Another response would land among the events.
-                    End::Forwarded => Err(End::Killed),
+                    end if end.moves_connection() => Err(End::Killed),
                     end => Err(end),
                 };
             }
             start = after_head + taken;
             if closes {
-                return Ok(RequestsRun { bytes: input.len(), closes, needs_forwarding: false });
+                return Ok(RequestsRun { bytes: input.len(), end: Some(End::Closed) });
             }
         }
-        Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: false })
+        Ok(RequestsRun { bytes: start, end: None })
     }
 
     /// Admits a connection beyond `maxclients`, by the user of its first request. Otherwise it responds, and returns false.
@@ -327,7 +328,7 @@ impl HttpConnection {
     /// Handles a request. Returns how many bytes after its head belong to it, and whether its whole body was received.
     ///
     /// # Errors
-    /// `Forwarded`: nothing of it has run, and the node that leads the cluster must serve it.
+    /// `NotLeader`: nothing of it has run, and the node that leads the cluster must serve it.
     async fn request(
         &mut self,
         buffers: &mut RequestBuffers,
@@ -379,10 +380,10 @@ impl HttpConnection {
             pin!(dispatcher.handle(api, &mut ctx)).await
         };
         match handled {
-            Err(End::Forwarded) => {
+            Err(end) if end.moves_connection() => {
                 // Another node would run the whole request, so this is for the client to decide.
                 let detail = match self.executor.replies().len() == replies_bytes {
-                    true if body.arrived_with_head => return Err(End::Forwarded),
+                    true if body.arrived_with_head => return Err(end),
                     true => "another node leads now; nothing of the request has run",
                     false => "another node leads now; only a part of the request has run here",
                 };
@@ -410,7 +411,7 @@ impl HttpConnection {
         let (dispatcher, mut ctx) = self.context(buffers, request);
         match dispatcher.receive(&mut ctx, &mut incoming).await {
             // What was received of the body cannot be sent to the other node.
-            Err(End::Forwarded) if incoming.has_received() => {
+            Err(End::NotLeader) if incoming.has_received() => {
                 buffers.response.begin(request.method == Method::Head);
                 refuse(&mut buffers.response, 503, "another node leads now; send the request again");
                 Ok((0, false))
@@ -450,14 +451,14 @@ impl HttpConnection {
         let returns = || is_v1(self.port, request.path) || RETURN_AFTER <= needed_leader_at.elapsed();
         let is_first_node = !self.is_forwarded;
         let (routing, calls_leader) = match calls {
-            _ if is_about_node && may_hand_back => (Routing::Elsewhere, false),
+            _ if is_about_node && may_hand_back => (Routing::FirstNode, false),
             _ if is_about_node => (Routing::Here, false),
-            Some(Calls::Routed | Calls::Blob) if may_hand_back && returns() => (Routing::Elsewhere, false),
+            Some(Calls::Routed | Calls::Blob) if may_hand_back && returns() => (Routing::FirstNode, false),
             Some(Calls::Routed) if is_first_node => (Routing::Here, true),
             _ if !server.must_forward() => (Routing::Here, false),
             Some(Calls::Blob) if is_first_node => (Routing::Blob, false),
             Some(Calls::Optional) if self.has_called => (Routing::Here, true),
-            _ if placement::needs_leader(server, extension, self.port, request) => (Routing::Elsewhere, false),
+            _ if placement::needs_leader(server, extension, self.port, request) => (Routing::Leader, false),
             _ => (Routing::Here, false),
         };
         self.has_called |= calls_leader;
@@ -480,7 +481,7 @@ impl HttpConnection {
         let may_serve = server.blob_io().may_serve(upload_bytes, patience).await;
         self.executor.note_wait_of(begun.elapsed(), &mut self.socket).await;
         if !may_serve {
-            return Routing::Elsewhere;
+            return Routing::Leader;
         }
         self.has_called = true;
         self.executor.set_calls_leader(true);
@@ -509,7 +510,7 @@ impl HttpConnection {
     /// Receives the body. Returns `None` if it was refused.
     ///
     /// # Errors
-    /// `Forwarded`: this follower has no memory for it, and has read nothing of it.
+    /// `NotLeader`: this follower has no memory for it, and has read nothing of it.
     async fn body(
         &mut self,
         buffers: &mut RequestBuffers,
@@ -526,7 +527,7 @@ impl HttpConnection {
         }
         if !self.body_memory.could_fit(announced) && !self.body_memory.resize(announced) {
             if self.executor.stays() && self.executor.server().must_forward() {
-                return Err(End::Forwarded);
+                return Err(End::NotLeader);
             }
             return Ok(refuse_for_memory(buffers));
         }
@@ -726,7 +727,7 @@ impl HttpConnection {
         if !self.executor.server().has_failover() || is_counted {
             return self.socket.await_request().await;
         }
-        tokio::time::timeout(RETURN_AFTER, self.socket.await_request()).await.unwrap_or(Err(End::Forwarded))
+        tokio::time::timeout(RETURN_AFTER, self.socket.await_request()).await.unwrap_or(Err(End::HandBack))
     }
 
     /// Lets a client that is still sending read its response. If the connection closed at once, the system would drop the

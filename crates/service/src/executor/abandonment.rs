@@ -210,7 +210,7 @@ impl Executor {
     /// How a command ends whose wait was interrupted before it ran. A canceled call is refused, so its caller knows the outcome.
     pub(super) fn end_before_run(&self, end: End) -> End {
         match end {
-            End::Closed if self.origin == Origin::Call => End::Forwarded,
+            End::Closed if self.origin == Origin::Call => End::Canceled,
             end => end,
         }
     }

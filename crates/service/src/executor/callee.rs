@@ -267,12 +267,12 @@ impl<'c> Callee<'c> {
                         caller.ends.push(executor.out.len());
                         return Outcome::Closes;
                     }
-                    Err(End::Forwarded) if executor.has_strayed => {
+                    Err(End::Strayed) => {
                         // The transaction over several slots that follows depends on the same watched keys.
                         executor.session.transaction.iter_mut().for_each(|transaction| transaction.unqueue());
                         return Outcome::Strayed;
                     }
-                    Err(End::Forwarded) => return Outcome::Refused,
+                    Err(End::NotLeader | End::Canceled) => return Outcome::Refused,
                     Err(End::Closed) => return Outcome::Canceled,
                     Ok(Some(_)) | Err(_) => return Outcome::Unknown,
                 }

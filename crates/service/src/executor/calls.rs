@@ -249,7 +249,7 @@ impl Executor {
         // The user may be allowed MULTI but not EXEC or DISCARD. The next request may come from another user.
         self.session.transaction = None;
         self.client.set_transaction(None);
-        if matches!(reply, Err(CallError::Ended(End::Forwarded))) {
+        if matches!(&reply, Err(CallError::Ended(end)) if end.moves_connection()) {
             // No command has run, though some were queued.
             self.out.truncate(start);
         }

@@ -179,7 +179,7 @@ impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             CallError::Reply(error) => error.fmt(f),
-            CallError::Ended(End::Forwarded) => f.write_str("another node leads the cluster"),
+            CallError::Ended(end) if end.moves_connection() => f.write_str("another node leads the cluster"),
             CallError::Ended(_) => f.write_str("the connection has ended"),
         }
     }

@@ -94,7 +94,7 @@ impl Executor {
     /// Has the first node run a command, if it is about a node. Returns `None` if this node must run, queue or refuse it.
     ///
     /// # Errors
-    /// `Forwarded`: the first node must take the whole connection back.
+    /// `HandBack`: the first node must take the whole connection back.
     pub(super) async fn try_on_first_node(
         &mut self,
         resolved: &Resolved,
@@ -110,7 +110,7 @@ impl Executor {
         }
         if spec.route.state == State::Monitor {
             if !self.is_pinned() {
-                return Err(End::Forwarded);
+                return Err(End::HandBack);
             }
             self.session.begin_reply();
             return Ok(Some((self.out.len(), self.session.revealed, self.refuse(args, MONITOR_PINNED))));
@@ -160,7 +160,7 @@ impl Executor {
         Box::pin(async move {
             self.begin_turn();
             let closes = match self.run_call(call).await {
-                Err(End::Forwarded) => return Ok(None),
+                Err(End::NotLeader) => return Ok(None),
                 ended => ended?.is_some(),
             };
             self.wait_committed().await.map_err(|_| End::Io)?;

@@ -271,7 +271,7 @@ impl Dispatcher<'_> {
             return Ok(if is_local { self.run_without_data(resolved, args, moment) } else { None });
         }
         if self.executor.begins_debugging(resolved) {
-            return if self.executor.calls_main { Err(End::Forwarded) } else { Ok(None) };
+            return if self.executor.calls_main { Err(End::NotLeader) } else { Ok(None) };
         }
         let is_held = self.executor.session.flags_of(spec).is_held();
         if self.executor.server.clients.is_pausing()

@@ -230,7 +230,7 @@ impl Executor {
                 let (waited, is_snapshot) = (waiter.is_some(), matches!(what, Await::Snapshot));
                 let begun_ns = env::monotonic_ns();
                 let end = match (Box::pin(self.perform_await(what, transport)).await, waiter, resolved) {
-                    (Err(End::Forwarded), Some(waiter), _) if self.stays || self.follows_stream(resolved, &waiter) => {
+                    (Err(End::NotLeader), Some(waiter), _) if self.stays || self.follows_stream(resolved, &waiter) => {
                         let ranges = request_of(&waiter);
                         self.waited_ms += (env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000).max(1);
                         self.refresh_clock(moment);
@@ -239,7 +239,7 @@ impl Executor {
                         self.waited_ms = 0;
                         return ended;
                     }
-                    (Err(End::Forwarded), None, Ok(resolved))
+                    (Err(End::NotLeader), None, Ok(resolved))
                         if self.follows_leader()
                             && !is_snapshot
                             && (!removes_member(resolved.spec) || self.is_pinned()) =>
@@ -332,7 +332,7 @@ impl Executor {
         if let Ok(resolved) = resolved
             && self.exceeds_loan(resolved)
         {
-            return Err(End::Forwarded);
+            return Err(End::HandBack);
         }
         if let Ok(resolved) = resolved
             && !self.is_abandoned
@@ -610,10 +610,7 @@ impl Executor {
                     *moment = self.moment();
                     None
                 }
-                Ran::Retry(Retry::Strayed, _) => {
-                    self.has_strayed = true;
-                    return Err(End::Forwarded);
-                }
+                Ran::Retry(Retry::Strayed, _) => return Err(End::Strayed),
                 Ran::Retry(Retry::NotLeader | Retry::OtherShard, _) => {
                     self.look_for_leader();
                     if self.routes()

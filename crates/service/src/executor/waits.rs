@@ -206,7 +206,7 @@ impl Executor {
     /// the leader or says that there is none.
     ///
     /// # Errors
-    /// `Forwarded`: another node leads and must run the command. If a transaction is open here, the connection ends
+    /// `NotLeader`: another node leads and must run the command. If a transaction is open here, the connection ends
     /// instead.
     #[cold]
     pub(super) async fn wait_for_leader(
@@ -218,7 +218,7 @@ impl Executor {
         let node = Arc::clone(&self.server.node);
         let Some(cluster) = &node.cluster else { return Ok(None) };
         if self.is_detached() {
-            return Err(End::Forwarded);
+            return Err(End::NotLeader);
         }
         transport.flush(self).await?;
         let client = Arc::clone(&self.client);
@@ -239,7 +239,7 @@ impl Executor {
             _ if self.session.transaction.is_some() && self.origin == Origin::Resp => Err(End::Killed),
             Some(redirect) => Ok(Some(redirect)),
             None if self.session.monitors => Ok(Some(engine::Error::text(MONITOR_NOT_FORWARDED))),
-            None => Err(End::Forwarded),
+            None => Err(End::NotLeader),
         }
     }
 
@@ -247,7 +247,7 @@ impl Executor {
     /// the reply if that has not happened long after `since_ns`.
     ///
     /// # Errors
-    /// `Forwarded`: this executor cannot send the command to another shard.
+    /// `NotLeader`: this executor cannot send the command to another shard.
     #[cold]
     pub(super) async fn wait_for_split(&mut self, since_ns: u64) -> Result<Option<engine::Error>, End> {
         if self.server.must_forward() || !self.server.node.keyspace.checks_share() {
@@ -263,7 +263,7 @@ impl Executor {
             self.server.shard() != 0 && has_split() && SPLIT_POLL_NS < env::monotonic_ns() - since_ns
         };
         if self.origin == Origin::Call || has_left {
-            return Err(End::Forwarded);
+            return Err(End::NotLeader);
         }
         if LEADER_WAIT_MAX < Duration::from_nanos(env::monotonic_ns() - since_ns) {
             return Ok(Some(engine::Error::text(
@@ -290,7 +290,7 @@ impl Executor {
                 unpaused.unwrap_or(Err(End::Killed))
             }
             // Registered connections are closed instead.
-            () = server.await_leadership_loss(), if is_detached => Err(End::Forwarded),
+            () = server.await_leadership_loss(), if is_detached => Err(End::NotLeader),
         }
     }
 
@@ -339,7 +339,7 @@ impl Executor {
     /// Waits for `what` as a blocking command does. Returns `None` if it did not come in time, or after CLIENT UNBLOCK.
     ///
     /// # Errors
-    /// `Forwarded`: what clients wait for happens on another node.
+    /// `NotLeader`: what clients wait for happens on another node.
     pub async fn wait_for<T>(
         &mut self,
         transport: &mut dyn Transport,
@@ -352,7 +352,7 @@ impl Executor {
             if is_anywhere || server.can_serve_waiters() {
                 Ok(tokio::time::timeout(limit, what).await.ok())
             } else {
-                Err(End::Forwarded)
+                Err(End::NotLeader)
             }
         };
         if is_anywhere {
@@ -381,7 +381,7 @@ impl Executor {
         let written = if self.stays { self.session.written } else { Position::ZERO };
         let waited = async {
             if cluster.is_some() && !epoch.leads() {
-                return Err(End::Forwarded);
+                return Err(End::NotLeader);
             } else if timeout_ms == 0 && !server.can_serve_waiters() {
                 return Err(End::Killed);
             }
@@ -390,7 +390,7 @@ impl Executor {
                 done = within(timeout_ms, what) => Ok(done),
                 Some(()) = OptionFuture::from(cluster.map(|cluster| cluster.await_epoch_end(epoch))) => {
                     let is_committed = cluster.is_some_and(|cluster| written <= cluster.committed_end());
-                    Err(if is_committed { End::Forwarded } else { End::Io })
+                    Err(if is_committed { End::NotLeader } else { End::Io })
                 }
             }
         };
@@ -442,7 +442,7 @@ impl Executor {
         transport.flush(self).await?;
         match what {
             // Only the leader of this shard knows which members have a write.
-            Await::Durable { .. } | Await::Replicas { .. } if self.is_led_elsewhere() => return Err(End::Forwarded),
+            Await::Durable { .. } | Await::Replicas { .. } if self.is_led_elsewhere() => return Err(End::NotLeader),
             Await::Durable { local_count, replica_count, timeout_ms } => {
                 let node = Arc::clone(&server.node);
                 let wait = async move {
@@ -503,7 +503,7 @@ impl Executor {
                 self.unless_killed(transport, tokio::time::sleep(Duration::from_millis(duration_ms))).await?;
                 Reply::new(&mut self.out, self.session.protocol).ok();
             }
-            Await::Leader => return Err(End::Forwarded),
+            Await::Leader => return Err(End::NotLeader),
             Await::AtLevel(_) => unreachable!("`execute` runs the command at that level"),
             Await::Cluster(request) => {
                 let changed =
@@ -512,7 +512,7 @@ impl Executor {
                 self.begin_turn();
                 match changed {
                     Ok(Changed::Done) => Reply::new(&mut self.out, self.session.protocol).ok(),
-                    Ok(Changed::Elsewhere) => return Err(End::Forwarded),
+                    Ok(Changed::Elsewhere) => return Err(End::NotLeader),
                     Err(error) => self.reply_error(&error),
                 }
             }
@@ -593,7 +593,7 @@ impl Executor {
     /// begun to wait in `epoch`, at `begun_ns`.
     ///
     /// # Errors
-    /// `Forwarded`: keys change on another node, which must run the command.
+    /// `NotLeader`: keys change on another node, which must run the command.
     async fn wait_for_keys(
         &mut self,
         waiter: &Arc<Waiter>,
@@ -606,16 +606,16 @@ impl Executor {
         let timeout_ms = self.remaining_ms(waiter.timeout_ms());
         let waited = async {
             if !server.can_serve_waiters() {
-                return Err(End::Forwarded);
+                return Err(End::NotLeader);
             }
             tokio::select! {
                 biased;
                 outcome = within(timeout_ms, served(&server, waiter)) => Ok(outcome),
                 // Registered connections are closed instead.
-                () = server.await_leadership_loss(), if is_detached => Err(End::Forwarded),
-                Some(()) = OptionFuture::from(cluster.map(|cluster| cluster.await_epoch_end(epoch))) => Err(End::Forwarded),
+                () = server.await_leadership_loss(), if is_detached => Err(End::NotLeader),
+                Some(()) = OptionFuture::from(cluster.map(|cluster| cluster.await_epoch_end(epoch))) => Err(End::NotLeader),
                 // The command runs again, in the shard that has its keys now.
-                () = server.await_departure(|share| waiter.is_within(share)), if server.is_cluster_member() => Err(End::Forwarded),
+                () = server.await_departure(|share| waiter.is_within(share)), if server.is_cluster_member() => Err(End::NotLeader),
             }
         };
         let ended = match self.unless_killed(transport, client.blocked(waited)).await {

@@ -118,7 +118,7 @@ impl Connection {
             match socket.poll_receive(ctx, input) {
                 Poll::Ready(read) => Poll::Ready(read.map(Some).map_err(End::from)),
                 Poll::Pending if socket.stream.forwarded().is_some_and(|stream| stream.is_recalled()) => {
-                    Poll::Ready(Err(End::Forwarded))
+                    Poll::Ready(Err(End::HandBack))
                 }
                 Poll::Pending if client.is_quiet() && (is_between || client.was_killed()) => {
                     Poll::Ready(Err(End::Killed))
@@ -195,7 +195,7 @@ impl Connection {
         let come = self.input.len() - self.done;
         let (held, ahead) = (self.held_bytes(batch), room_for(come, bytes_missing));
         if !self.input_memory.could_fit(held + bytes_missing) || !self.input_memory.try_resize(held + ahead) {
-            return Err(End::Forwarded);
+            return Err(End::NotLeader);
         }
         self.shrink_input(come + ahead);
         Ok(())

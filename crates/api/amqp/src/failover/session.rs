@@ -94,10 +94,10 @@ impl AmqpConnection {
             return;
         }
         let may_continue = match end {
-            End::Io | End::Forwarded => true,
+            End::Io | End::NotLeader => true,
             // A node that stops only drains its connections.
             End::Killed => !self.executor.client().was_aborted(),
-            End::Closed | End::Protocol | End::OverLimit | End::TooSlow => false,
+            _ => false,
         };
         holdings.is_intact = may_continue && (is_restored || holdings.is_intact);
         let queues = std::mem::take(&mut self.uplink().queues);
@@ -135,7 +135,7 @@ impl AmqpConnection {
         let name = String::from_utf8_lossy(&settings.vhost);
         let vhost = self.broker.vhost(&settings.vhost).filter(|vhost| vhost.db == settings.db);
         if !self.broker.server.has_whole(settings.db) {
-            return Err(End::Forwarded.into());
+            return Err(End::NotLeader.into());
         }
         let vhost = vhost.ok_or_else(|| Refusal::no_vhost(&name))?;
         if opening.entries.is_empty() {

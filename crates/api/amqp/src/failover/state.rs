@@ -262,7 +262,7 @@ impl AmqpConnection {
         }
         // Some commands, such as those for dead letters, fail silently once this node stops serving.
         if self.broker.server.must_forward() || !self.is_in_epoch() {
-            return Err(End::Forwarded);
+            return Err(End::NotLeader);
         }
         // This includes leases and acknowledgements, on which the next leader relies.
         self.executor.depend_on_all_writes();
@@ -397,7 +397,7 @@ impl AmqpConnection {
         if may_have_written {
             match server.writes_of(ticket).await {
                 Ok(written) => self.uplink().written.extend(written),
-                Err(ResolveError::NotLeader) => return Err(End::Forwarded.into()),
+                Err(ResolveError::NotLeader) => return Err(End::NotLeader.into()),
                 Err(ResolveError::Unknown) => {
                     server
                         .statistics

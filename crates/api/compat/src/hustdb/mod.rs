@@ -165,7 +165,7 @@ pub async fn ensure_address(ctx: &mut HustContext<'_>) -> Result<(), CallError> 
         let begun = Instant::now();
         let allowed = Box::pin(server.leader_setting(DbId(0), id, admits)).await;
         // Without an answer, only the leader can check the address.
-        let is_allowed = admits(&allowed.ok_or(End::Forwarded)?);
+        let is_allowed = admits(&allowed.ok_or(End::NotLeader)?);
         ctx.executor.note_wait_of(begun.elapsed(), ctx.socket).await;
         is_allowed
     } else {

@@ -183,7 +183,7 @@ impl Dispatcher<'_> {
             if self.may_be_redirected() && self.is_for_main(|| Footprint::of(resolved, args, self.executor.session.db))
             {
                 match self.executor.wait_for_leader(resolved, args, self.transport).await {
-                    Ok(None) | Err(End::Forwarded) => {}
+                    Ok(None) | Err(End::NotLeader) => {}
                     refused => return refused,
                 }
             }
