@@ -12,6 +12,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `executor/mode.rs` | where commands run: on this node, or in calls to a leader |
 //! | `executor/calls.rs` | the API for protocols: one command, or a transaction |
 //! | `executor/blocking.rs` | blocking commands that can be cancelled |
 //! | `executor/error.rs` | typed errors |
@@ -50,6 +51,7 @@ mod error;
 mod fetch;
 mod first_node;
 mod level;
+mod mode;
 mod observe;
 mod participant;
 mod permissions;
@@ -72,6 +74,7 @@ pub use self::blocking::{Completed, Pending, Started};
 pub use self::callee::{Arrived, Link, run_batch, run_call};
 pub use self::commit::{CommitError, CommitToken};
 pub use self::error::{CallError, ErrorCode, ErrorReply, OrEnded};
+pub(crate) use self::mode::{Handoff, Mode};
 pub(crate) use self::observe::NestedObserver;
 pub use self::permissions::{may, may_with_other_keys, readable_keys};
 pub use self::resolve::renamed_refusal;
@@ -150,19 +153,11 @@ pub struct Executor {
     credentials: Option<Box<[Vec<u8>; 2]>>,
     /// The session may have changed since the client's first node last heard of it.
     has_unreported_modes: bool,
-    pub(crate) loan: Option<Box<Loan>>,
+    pub(crate) mode: Mode,
     /// How many times in a row another node has handed the connection back without a reply.
     pub bounces_count: u32,
     /// Created when the first command is sent to another shard.
     routing: Option<Box<route::Routing>>,
-    /// Commands run only in this server's shard.
-    is_pinned: bool,
-    /// See [`Executor::set_calls_leader`].
-    calls_leader: bool,
-    /// Whether the current command is sent as a call if it is for shard 0. It does not change while a command is routed.
-    calls_main: bool,
-    /// See [`Executor::set_stays`].
-    stays: bool,
     /// The leader of shard 0 lists this client while it calls there.
     is_listed: bool,
     /// The caller runs [`Executor::run_pipelined`] before it uses the replies.
@@ -188,19 +183,6 @@ pub struct Executor {
     was_held_long: bool,
     /// The sum of the long waits for partitions since replies were last sent.
     lock_wait: Duration,
-}
-
-/// What the leader remembers of a connection that is lent to it.
-#[derive(Default)]
-pub(crate) struct Loan {
-    /// The first node must run the command or the transaction in any case.
-    pub(crate) only_receives: bool,
-    /// The queued commands that the first node has, too.
-    pub(crate) command_count: usize,
-    /// The token of the watched keys. They remain under it unless EXEC runs here.
-    pub(crate) watch: Option<u64>,
-    /// The current command must run on the first node.
-    pub(crate) is_due: bool,
 }
 
 impl Executor {
@@ -247,13 +229,9 @@ impl Executor {
             fails_during_pause: false,
             credentials: None,
             has_unreported_modes: false,
-            loan: None,
+            mode: Mode::Local,
             bounces_count: 0,
             routing: None,
-            is_pinned: false,
-            calls_leader: false,
-            calls_main: false,
-            stays: false,
             is_listed: origin == Origin::Resp,
             collects: origin == Origin::Resp,
             defers_gate: false,
@@ -313,14 +291,15 @@ impl Executor {
     /// As [`Executor::for_session`], for this executor's session.
     #[must_use]
     pub fn detached(&self) -> Executor {
-        Executor { is_pinned: self.is_pinned, ..Executor::for_session(&self.server, &self.session) }
+        let executor = Executor::for_session(&self.server, &self.session);
+        if self.mode.is_pinned() { executor.pinned() } else { executor }
     }
 
     /// As [`Executor::detached`], but it follows the leader if this one does.
     #[must_use]
     pub fn detached_with_leader(&self) -> Executor {
         let mut executor = self.detached();
-        executor.set_stays(self.stays);
+        executor.set_resident(self.is_resident());
         executor
     }
 
@@ -352,37 +331,6 @@ impl Executor {
     pub fn ignoring_memory_limit(mut self) -> Executor {
         self.session.ignores_database_quota = true;
         Executor { ignores_memory_limit: true, ..self }
-    }
-
-    /// Keeps all commands in this server's shard, for a protocol whose state in memory belongs to it. Once the selected database
-    /// has left, they end with `NotLeader`, as after a change of leader.
-    pub fn pin_to_shard(&mut self) {
-        self.is_pinned = true;
-    }
-
-    /// This executor after [`Executor::pin_to_shard`].
-    #[must_use]
-    pub fn pinned(self) -> Executor {
-        Executor { is_pinned: true, ..self }
-    }
-
-    /// Sets whether the session stays on this node whichever node leads, if the cluster has the feature `failover` (ADR 0072).
-    /// Commands for shard 0 are then sent as calls, and a change of leader does not interrupt them.
-    #[inline]
-    pub fn set_stays(&mut self, stays: bool) {
-        let stays = stays && self.session.hops == 0 && self.server.has_failover();
-        if self.stays != stays {
-            self.stays = stays;
-            self.calls_main = false;
-            self.scratch.keeps_executed = stays;
-            self.client.set_outlives_leader(stays);
-        }
-    }
-
-    /// See [`Executor::set_stays`].
-    #[inline]
-    pub fn stays(&self) -> bool {
-        self.stays
     }
 
     /// Has the leader of shard 0 list this client while it calls there. Large replies then arrive in parts.
@@ -467,7 +415,7 @@ impl Executor {
 
     /// Whether the executor itself ends a wait when this node stops leading. Otherwise its connection is closed then.
     fn watches_epoch(&self) -> bool {
-        self.origin == Origin::Call || self.stays
+        self.origin == Origin::Call || self.is_resident()
     }
 
     /// The time and the limits for the next command.

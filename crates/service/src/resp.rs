@@ -203,8 +203,8 @@ impl Connection {
         let mut moment = self.executor.server.node.moment();
         if self.executor.out.is_empty() {
             self.executor.begin_turn();
-            if !self.executor.stays() {
-                self.executor.set_stays(true);
+            if !self.executor.is_resident() {
+                self.executor.set_resident(true);
             }
         }
         let mut timeslice = clients::Timeslice::default();

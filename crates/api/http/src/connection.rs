@@ -153,7 +153,7 @@ impl HttpConnection {
                 Ok(()) => {}
                 Err(end) if end.moves_connection() => {
                     (heads, self.has_called) = (HeadReader::default(), false);
-                    self.executor.set_stays(false);
+                    self.executor.set_resident(false);
                     self.executor.set_calls_leader(false);
                     match Box::pin(forward(&mut self.executor, &mut self.socket, self.port, &mut input)).await {
                         ForwardResult::BecameLeader => {}
@@ -249,10 +249,10 @@ impl HttpConnection {
             let is_member = self.executor.server().is_cluster_member();
             let (mut routing, stays) =
                 if is_member { self.route(&head, &request, &input[after_head..]) } else { (Routing::Here, false) };
-            if stays != self.executor.stays() {
+            if stays != self.executor.is_resident() {
                 // The gate treats the two kinds of requests differently.
                 self.flush().await?;
-                self.executor.set_stays(stays);
+                self.executor.set_resident(stays);
             }
             // Pipelined requests share a commit.
             let body_end = if let BodyLength::Bytes(bytes) = head.body {
@@ -391,7 +391,7 @@ impl HttpConnection {
                 refuse(&mut buffers.response, 503, detail);
                 Ok((0, false))
             }
-            Err(End::Io) if self.executor.makes_calls() || self.executor.stays() => {
+            Err(End::Io) if self.executor.makes_calls() || self.executor.is_resident() => {
                 Ok(refuse_unknown(buffers, request))
             }
             handled => handled.map(|()| (body.taken, true)),
@@ -416,14 +416,14 @@ impl HttpConnection {
                 refuse(&mut buffers.response, 503, "another node leads now; send the request again");
                 Ok((0, false))
             }
-            Err(End::Io) if self.executor.makes_calls() || self.executor.stays() => {
+            Err(End::Io) if self.executor.makes_calls() || self.executor.is_resident() => {
                 Ok(refuse_unknown(buffers, request))
             }
             handled => handled.map(|()| (incoming.taken(), incoming.is_done())),
         }
     }
 
-    /// Decides which node of the cluster serves a request, and whether it [stays](Executor::set_stays) on this one.
+    /// Decides which node of the cluster serves a request, and whether it [stays](Executor::set_resident) on this one.
     fn route(&mut self, head: &Head<'_>, request: &Request<'_>, after_head: &[u8]) -> (Routing, bool) {
         let server = self.executor.server();
         let calls = placement::calls_for(server, self.dispatcher.extension(), self.port, request);
@@ -476,7 +476,7 @@ impl HttpConnection {
             matches!(request.method, Method::Put | Method::Post).then_some(length),
         );
         // A transfer that begins during an election must outlast the next one, too.
-        let patience = if self.executor.stays() { LEADER_WAIT_MAX / 2 } else { Duration::ZERO };
+        let patience = if self.executor.is_resident() { LEADER_WAIT_MAX / 2 } else { Duration::ZERO };
         let begun = Instant::now();
         let may_serve = server.blob_io().may_serve(upload_bytes, patience).await;
         self.executor.note_wait_of(begun.elapsed(), &mut self.socket).await;
@@ -526,7 +526,7 @@ impl HttpConnection {
             return Ok(refuse_body(buffers, 413, &too_large(bytes_max)));
         }
         if !self.body_memory.could_fit(announced) && !self.body_memory.resize(announced) {
-            if self.executor.stays() && self.executor.server().must_forward() {
+            if self.executor.is_resident() && self.executor.server().must_forward() {
                 return Err(End::NotLeader);
             }
             return Ok(refuse_for_memory(buffers));

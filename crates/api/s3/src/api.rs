@@ -64,7 +64,7 @@ impl Api {
         calls_leader: bool,
     ) -> Api {
         executor.set_calls_leader(calls_leader);
-        executor.set_stays(calls_leader);
+        executor.set_resident(calls_leader);
         let (server, needs_password) = (Arc::clone(executor.server()), executor.session().needs_password);
         let session = executor.session();
         let peer = Peer { address: session.client_ip(server.host()), is_secure: session.is_secure, referer: None };

@@ -105,7 +105,7 @@ impl Executor {
         let resume = || {
             waited.set(before + elapsed(since_ns));
             let ctx = &mut Context::from_waker(Waker::noop());
-            if grace <= waited.get() && !self.is_pinned && transport.borrow_mut().has_closed(ctx) {
+            if grace <= waited.get() && !self.mode.is_pinned() && transport.borrow_mut().has_closed(ctx) {
                 is_abandoned.set(true);
             }
             // An expiry time counts from the end of the wait.
@@ -141,7 +141,7 @@ impl Executor {
 
     /// As [`Executor::note_wait`], for a wait of this length.
     pub async fn note_wait_of(&mut self, time: Duration, transport: &mut dyn Transport) {
-        if GRACE <= time && !self.is_pinned {
+        if GRACE <= time && !self.mode.is_pinned() {
             self.is_abandoned |= has_closed(transport).await;
         }
     }
@@ -186,7 +186,7 @@ impl Executor {
         transport: &'t mut dyn Transport,
     ) -> impl Future<Output = ()> + Send + use<'t> {
         let is_abandoned = self.is_abandoned;
-        let is_pinned = self.is_pinned;
+        let is_pinned = self.mode.is_pinned();
         async move {
             if is_pinned {
                 return pending().await;

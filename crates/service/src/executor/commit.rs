@@ -112,7 +112,7 @@ impl Executor {
         let is_ready = (self.origin == Origin::Call || self.session.has_first_node) && self.passes_gate();
         let settled = if is_ready { Ok(0) } else { self.server.node.settle(self.epoch, self.session.revealed).await };
         let held_ns = match settled {
-            Err(CommitError::Deposed) if self.stays && self.redo.is_clean() => {
+            Err(CommitError::Deposed) if self.is_resident() && self.redo.is_clean() => {
                 self.was_held_long |= GRACE < Duration::from_nanos(env::monotonic_ns().saturating_sub(self.clock_ns()));
                 0
             }
@@ -136,7 +136,7 @@ impl Executor {
         self.forget_lock_waits();
         #[cfg(debug_assertions)]
         self.reach(net::faults::Step::LeaveGate).await;
-        if self.stays {
+        if self.is_resident() {
             self.redo.has_unsent_messages |= self.redo.epoch.is_some() && self.awaits_notifications();
             self.begin_turn();
         }
@@ -174,7 +174,7 @@ impl Executor {
     #[inline]
     pub(super) fn must_catch_up(&self, spec: &Spec) -> bool {
         self.session.subscription_count != 0
-            && self.stays
+            && self.is_resident()
             && unsubscribes(spec)
             && !self.session.queues(spec)
             && !self.follows_unsubscribing()

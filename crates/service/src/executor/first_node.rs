@@ -12,7 +12,7 @@
 
 use super::calls::ranges_of;
 use super::waits::NoSocket;
-use super::{Executor, OrEnded, Origin, Transport};
+use super::{Executor, Mode, OrEnded, Origin, Transport};
 use crate::forwarding::call::{Answer, Call};
 use crate::forwarding::client::ForwardedClient;
 use crate::socket::End;
@@ -35,7 +35,7 @@ type Replied = (usize, Position, Flow);
 
 impl Executor {
     /// Whether the session has state that cannot move to another node.
-    pub(crate) fn is_pinned(&self) -> bool {
+    pub(crate) fn has_local_state(&self) -> bool {
         self.session.transaction.is_some()
             || self.watches_remotely()
             || (self.session.debugs.is_some() && !self.server.has_failover())
@@ -46,9 +46,9 @@ impl Executor {
     /// Otherwise it gives EXEC the watched keys.
     pub(super) fn exceeds_loan(&mut self, resolved: &Resolved) -> bool {
         let transaction = self.session.transaction.as_deref().filter(|transaction| transaction.is_open());
-        let Some(loan) = &mut self.loan else { return false };
+        let Mode::Handoff(loan) = &mut self.mode else { return false };
         let spec = resolved.spec;
-        loan.is_due = match transaction {
+        loan.must_return = match transaction {
             Some(transaction) if spec.scope == Scope::Queued => {
                 let has_local = transaction.commands().any(|(queued, _)| runs_here(&queued));
                 !transaction.is_aborted() && (has_local || loan.only_receives)
@@ -61,12 +61,12 @@ impl Executor {
             }
         };
         if spec.scope == Scope::Queued
-            && !loan.is_due
+            && !loan.must_return
             && let Some((token, transaction)) = loan.watch.take().zip(self.session.transaction.as_mut())
         {
             transaction.adopt_watches(self.server.take_watched(token, self.epoch));
         }
-        loan.is_due
+        loan.must_return
     }
 
     /// Keeps the credentials with which a request has logged in, until [`Executor::log_out`]. If the client has a first node,
@@ -109,7 +109,7 @@ impl Executor {
             return Ok(None);
         }
         if spec.route.state == State::Monitor {
-            if !self.is_pinned() {
+            if !self.has_local_state() {
                 return Err(End::HandBack);
             }
             self.session.begin_reply();

@@ -170,7 +170,7 @@ impl Executor {
     ) -> BoxFuture<'f, Result<(), CommitError>> {
         Box::pin(async move {
             let list = std::mem::take(&mut self.redo);
-            let may_recover = self.stays && matches!(error, CommitError::Deposed) && !list.is_abandoned();
+            let may_recover = self.is_resident() && matches!(error, CommitError::Deposed) && !list.is_abandoned();
             if !may_recover || self.replace_replies(&list, transport).await.is_none() {
                 self.redo.abandon();
                 self.note_interrupted(&error);
@@ -261,7 +261,7 @@ impl<'t> Substitute<'t> {
         executor.session.protocol = original.session.protocol;
         executor.collects = true;
         executor.is_abandoned = original.is_abandoned;
-        executor.set_stays(true);
+        executor.set_resident(true);
         Substitute { executor: Box::new(executor), transport: Watching(transport) }
     }
 

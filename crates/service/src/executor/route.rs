@@ -100,6 +100,14 @@ pub(super) struct Routing {
     pub(super) limit: Option<keyspace::Share>,
 }
 
+impl Routing {
+    /// Whether commands or replies wait for a call to shard 0.
+    #[inline]
+    pub(super) fn has_collected_for_main(&self) -> bool {
+        !self.ordered.is_empty()
+    }
+}
+
 /// Routes the commands of one connection. An executor creates it for a command or a pipeline that may not be for its own replica.
 pub(super) struct Dispatcher<'e> {
     executor: &'e mut Executor,
@@ -126,15 +134,6 @@ impl Executor {
         } else {
             Box::pin(async move { self.dispatcher(transport).run_by_shard().await })
         }
-    }
-
-    /// Whether this executor may have to send commands to other shards.
-    #[inline]
-    pub(super) fn routes(&self) -> bool {
-        (self.server.shards().is_sharded() || self.calls_main || (self.stays && self.routing.is_some()))
-            && self.origin != Origin::Call
-            && self.server.shard() == 0
-            && !self.is_pinned
     }
 
     /// Notes that the following commands are not in one pipeline with the earlier ones.
@@ -199,7 +198,7 @@ impl Dispatcher<'_> {
     fn is_away(&self) -> bool {
         self.executor.server.shards().kinds().is_detached(self.executor.session.db)
             || self.executor.watches_remotely()
-            || self.executor.calls_main
+            || self.executor.mode.calls_main()
     }
 
     /// The first look at a command in a cluster with several shards. Returns `None` if it can be tried in shard 0.
@@ -238,7 +237,7 @@ impl Dispatcher<'_> {
         {
             return Ok(None);
         }
-        if self.executor.calls_main && self.executor.uses_whole_database() {
+        if self.executor.mode.calls_main() && self.executor.uses_whole_database() {
             if self.reads_here(resolved, args) {
                 return Ok(None);
             }
@@ -256,7 +255,7 @@ impl Dispatcher<'_> {
         let is_exec = is_open && spec.scope == Scope::Queued;
         // A bucket's policy may permit a command on blobs, so the leader checks the permissions.
         let is_for_leader =
-            self.executor.calls_main && Footprint::of(resolved, args, self.executor.session.db).needs_main;
+            self.executor.mode.calls_main() && Footprint::of(resolved, args, self.executor.session.db).needs_main;
         let is_refused = !(is_for_leader || engine::acl::may_run(&self.executor.session, *resolved, args))
             || !self.executor.session.is_authenticated
             || self.executor.session.monitors
@@ -271,7 +270,7 @@ impl Dispatcher<'_> {
             return Ok(if is_local { self.run_without_data(resolved, args, moment) } else { None });
         }
         if self.executor.begins_debugging(resolved) {
-            return if self.executor.calls_main { Err(End::NotLeader) } else { Ok(None) };
+            return if self.executor.mode.calls_main() { Err(End::NotLeader) } else { Ok(None) };
         }
         let is_held = self.executor.session.flags_of(spec).is_held();
         if self.executor.server.clients.is_pausing()
@@ -383,7 +382,8 @@ impl Dispatcher<'_> {
         let (route, mut last_ids) = (resolved.spec.route, LastIds::of(resolved, args));
         let blocked_at =
             (resolved.spec.flags.has(Flags::BLOCKING) && self.executor.server.has_receipts()).then(Instant::now);
-        let is_numbered = self.executor.stays && self.executor.origin != Origin::Detached && publishes(resolved.spec);
+        let is_numbered =
+            self.executor.is_resident() && self.executor.origin != Origin::Detached && publishes(resolved.spec);
         let first_message = if is_numbered { self.executor.server.shards().number_messages(1) } else { 0 };
         let client = std::sync::Arc::clone(&self.executor.client);
         // Subscribers' nodes recognize a repeated message only if it comes from the same shard.
@@ -424,7 +424,8 @@ impl Dispatcher<'_> {
                 call.first_message = first_message;
                 call.is_repeatable |= is_numbered;
                 call.takes_parts = call.is_of_guest && self.executor.session.is_replied_to();
-                call.is_quick = self.executor.stays && shares_call(resolved) && ordered::is_quick(resolved.spec);
+                call.is_quick =
+                    self.executor.is_resident() && shares_call(resolved) && ordered::is_quick(resolved.spec);
                 self.attempt(&call, resolved.spec.flags).await?
             } else {
                 Attempt::Again
@@ -449,7 +450,7 @@ impl Dispatcher<'_> {
     fn plan(&self, resolved: &Resolved, args: &Args<'_>, footprint: &Footprint, map: &sharding::ShardMap) -> Plan {
         let dispatch = resolved.spec.route.dispatch;
         let is_simple = map.kinds().detached == 0 && dispatch != Dispatch::WrittenShards;
-        if !self.executor.stays || !(is_simple || dispatch == Dispatch::ClusterLeader) {
+        if !self.executor.is_resident() || !(is_simple || dispatch == Dispatch::ClusterLeader) {
             plan(resolved, args, footprint, self.caller(), map)
         } else if self.is_away() && Site::of(resolved) == Site::Leader {
             Plan::One(0)
@@ -476,7 +477,7 @@ impl Dispatcher<'_> {
         Caller {
             db: self.executor.session.db,
             watches_remotely: self.executor.watches_remotely(),
-            calls_main: self.executor.calls_main,
+            calls_main: self.executor.mode.calls_main(),
             has_written_in_calls: self.written_shards().is_some() || self.executor.session.has_moved,
             debugs: self.executor.session.debugs.is_some() && !self.executor.uses_whole_database(),
             follows_slots: self.redirects_to_slots(),

@@ -17,7 +17,7 @@ use super::observe::{NestedObserver, record_keys};
 use super::quotas::Throttled;
 use super::recovery::{LocalRun, request_of};
 use super::waits::NoSocket;
-use super::{Executor, Transport};
+use super::{Executor, Mode, Transport};
 use crate::socket::End;
 use base::{DbId, Wait, Waits};
 use clients::failures::Failure;
@@ -100,11 +100,11 @@ impl Executor {
         if self.is_abandoned || self.must_catch_up(resolved.spec) {
             return Progress::NotBegun;
         }
-        self.look_for_leader();
+        self.locate_leader();
         if self.session.user.meter().has_quota() && self.throttles(resolved.spec) {
             return Progress::NotBegun;
         }
-        if resolved.spec.route.state == State::Tracking && self.stays {
+        if resolved.spec.route.state == State::Tracking && self.is_resident() {
             // It is routed on the leader, too, because it may name a client of another node.
             self.routing.get_or_insert_default();
         }
@@ -116,7 +116,9 @@ impl Executor {
         if self.may_have_to_wait() || self.server.scripts().is_busy() || !self.session.is_replied_to() {
             return Progress::NotBegun;
         }
-        if self.session.has_first_node && (Placement::of(resolved) != Placement::Leader || self.loan.is_some()) {
+        if self.session.has_first_node
+            && (Placement::of(resolved) != Placement::Leader || matches!(self.mode, Mode::Handoff(_)))
+        {
             return Progress::NotBegun;
         }
         self.recheck_memory(moment);
@@ -213,7 +215,7 @@ impl Executor {
             }
             Flow::Subscribed => {
                 is_push = true;
-                let is_served = self.stays
+                let is_served = self.is_resident()
                     || self.server.can_serve_waiters()
                     || resolved.as_ref().is_ok_and(|resolved| self.serves_shard_channels(resolved));
                 // Otherwise the messages are published elsewhere.
@@ -230,7 +232,9 @@ impl Executor {
                 let (waited, is_snapshot) = (waiter.is_some(), matches!(what, Await::Snapshot));
                 let begun_ns = env::monotonic_ns();
                 let end = match (Box::pin(self.perform_await(what, transport)).await, waiter, resolved) {
-                    (Err(End::NotLeader), Some(waiter), _) if self.stays || self.follows_stream(resolved, &waiter) => {
+                    (Err(End::NotLeader), Some(waiter), _)
+                        if self.is_resident() || self.follows_stream(resolved, &waiter) =>
+                    {
                         let ranges = request_of(&waiter);
                         self.waited_ms += (env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000).max(1);
                         self.refresh_clock(moment);
@@ -242,7 +246,7 @@ impl Executor {
                     (Err(End::NotLeader), None, Ok(resolved))
                         if self.follows_leader()
                             && !is_snapshot
-                            && (!removes_member(resolved.spec) || self.is_pinned()) =>
+                            && (!removes_member(resolved.spec) || self.has_local_state()) =>
                     {
                         Box::pin(self.dispatcher(transport).run_on_leader(resolved, &args, moment, begun_ns)).await?;
                         None
@@ -289,7 +293,7 @@ impl Executor {
     fn follows_stream(&self, resolved: &Result<Resolved, engine::Error>, waiter: &Waiter) -> bool {
         resolved.as_ref().is_ok_and(|resolved| resolved.spec.route.dispatch == Dispatch::StreamRead)
             && self.origin != Origin::Call
-            && !self.is_pinned
+            && !self.mode.is_pinned()
             && !waiter.is_within(self.server.node.keyspace.share())
     }
 
@@ -349,7 +353,7 @@ impl Executor {
             if self.is_abandoned {
                 break None;
             }
-            self.look_for_leader();
+            self.locate_leader();
             if let Ok(resolved) = resolved
                 && self.routes()
             {
@@ -369,7 +373,7 @@ impl Executor {
             match resolved {
                 Ok(resolved) if self.may_have_to_wait() => {
                     let refused = self.wait_for_admission(resolved, args, moment, transport).await?;
-                    let is_deposed = self.follows_leader() && !self.calls_main && self.server.must_forward();
+                    let is_deposed = self.follows_leader() && !self.mode.calls_main() && self.server.must_forward();
                     if refused.is_some() || !is_deposed {
                         break refused;
                     }
@@ -612,7 +616,7 @@ impl Executor {
                 }
                 Ran::Retry(Retry::Strayed, _) => return Err(End::Strayed),
                 Ran::Retry(Retry::NotLeader | Retry::OtherShard, _) => {
-                    self.look_for_leader();
+                    self.locate_leader();
                     if self.routes()
                         && let Some(flow) = Box::pin(self.dispatcher(transport).route(resolved, args, moment)).await?
                     {
@@ -626,7 +630,7 @@ impl Executor {
                         if let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
                             return Ok(self.fail(&error));
                         }
-                    } else if self.calls_main {
+                    } else if self.mode.calls_main() {
                         return Box::pin(self.dispatcher(transport).run_on_leader(resolved, args, moment, begun_ns))
                             .await;
                     }
@@ -692,7 +696,7 @@ impl Executor {
                 if wrote && revealed < self.session.written {
                     self.written_first = self.written_first.max(self.session.written);
                 }
-                if self.stays {
+                if self.is_resident() {
                     self.remember_run(LocalRun { resolved, args, flow: &flow, start, revealed, wrote });
                 }
                 (flow, revealed, verdict)

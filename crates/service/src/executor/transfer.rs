@@ -34,7 +34,7 @@ impl Executor {
 
     /// Carries out SYNC. Returns `Some` after the file was sent, because the connection then ends.
     pub(super) async fn send_snapshot(&mut self, transport: &mut dyn Transport) -> Result<Option<End>, End> {
-        if self.stays && self.server.must_forward() {
+        if self.is_resident() && self.server.must_forward() {
             return Err(End::NotLeader);
         }
         if self.server.process.role.is_loading() {

@@ -257,7 +257,7 @@ impl Executor {
             let keyspace = &self.server.node.keyspace;
             keyspace.lock(keyspace::CATALOG_PARTITION).stored_share() == keyspace.share()
         };
-        let has_left = if self.is_pinned {
+        let has_left = if self.mode.is_pinned() {
             !self.server.has_whole(self.session.db)
         } else {
             self.server.shard() != 0 && has_split() && SPLIT_POLL_NS < env::monotonic_ns() - since_ns
@@ -281,10 +281,10 @@ impl Executor {
         transport.flush(self).await?;
         let server = Arc::clone(&self.server);
         let client = Arc::clone(&self.client);
-        let is_detached = self.is_detached() && !self.stays;
+        let is_detached = self.is_detached() && !self.is_resident();
         tokio::select! {
             // The pause of a former leader does not hold commands back from the new one.
-            () = server.await_leadership_loss(), if self.stays && !self.calls_main => Ok(()),
+            () = server.await_leadership_loss(), if self.is_resident() && !self.mode.calls_main() => Ok(()),
             // The pause may outlast a stopping node.
             unpaused = client.unless_quiet(self.unless_killed(transport, server.clients.unpaused(&client, is_write))) => {
                 unpaused.unwrap_or(Err(End::Killed))
@@ -347,7 +347,7 @@ impl Executor {
         what: impl Future<Output = T>,
     ) -> Result<Option<T>, End> {
         let (client, server, is_anywhere) =
-            (Arc::clone(&self.client), Arc::clone(&self.server), self.calls_leader || self.stays);
+            (Arc::clone(&self.client), Arc::clone(&self.server), self.mode.may_call_main());
         let waited = async {
             if is_anywhere || server.can_serve_waiters() {
                 Ok(tokio::time::timeout(limit, what).await.ok())
@@ -378,7 +378,7 @@ impl Executor {
         let epoch = server.leader_epoch();
         let cluster = server.node.cluster.as_ref().filter(|_| self.watches_epoch());
         // A write at level ONE may be lost with this leader, and the next one would count the copies without it.
-        let written = if self.stays { self.session.written } else { Position::ZERO };
+        let written = if self.is_resident() { self.session.written } else { Position::ZERO };
         let waited = async {
             if cluster.is_some() && !epoch.leads() {
                 return Err(End::NotLeader);
@@ -437,7 +437,7 @@ impl Executor {
         };
         let written = self.session.written;
         // The flush may outlast this node's leadership, and a waiter may be served meanwhile.
-        let epoch = if self.stays { server.leader_epoch().last_led() } else { self.epoch };
+        let epoch = if self.is_resident() { server.leader_epoch().last_led() } else { self.epoch };
         let begun_ns = env::monotonic_ns().saturating_sub(self.waited_ms.saturating_mul(1_000_000));
         transport.flush(self).await?;
         match what {
@@ -636,7 +636,7 @@ impl Executor {
                     self.server.statistics.failed_late(number, &reply);
                 }
                 self.out.extend_from_slice(&reply);
-                if self.stays {
+                if self.is_resident() {
                     self.remember_served(waiter, (epoch, begun_ns), self.out.len() - reply.len(), written);
                 }
                 self.session.revealed = self.session.revealed.max(revealed);

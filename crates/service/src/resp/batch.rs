@@ -167,7 +167,7 @@ impl Connection {
         commands: &'k [Command],
         Prefetch { ahead, hashes, first_keys }: &'k mut Prefetch,
     ) -> (HashedKeys<'k>, &'k FirstKeys) {
-        if !self.executor.session.is_authenticated || self.executor.has_called_main() {
+        if !self.executor.session.is_authenticated || self.executor.mode.calls_main() {
             return (HashedKeys::default(), first_keys);
         }
         let keyspace = &self.executor.server.node.keyspace;

@@ -19,7 +19,7 @@ impl Connection {
         let Executor { server, session, client, .. } = &self.executor;
         let is_member = |cluster: &Cluster| cluster.members().get(ClientRegistry::member_of(session.id)).is_some();
         server.has_failover()
-            && !self.executor.is_pinned()
+            && !self.executor.has_local_state()
             && !session.is_replica
             && server.node.cluster.as_ref().is_some_and(is_member)
             && client.command().is_none_or(|number| !removes_member(table().by_number(number)))
@@ -27,14 +27,16 @@ impl Connection {
 
     /// Lets another node serve the client, from the command at `done` on. Returns true if this node must continue itself.
     pub(super) async fn forward(&mut self, batch: &mut Batch) -> bool {
-        let (stays, returned) = (self.executor.stays(), self.return_loan());
-        let is_lent = stays && self.executor.is_pinned();
+        let (stays, returned) = (self.executor.is_resident(), self.return_loan());
+        let is_lent = stays && self.executor.has_local_state();
         if stays {
             self.executor.end_listing();
         } else {
             self.executor.suspend_shard_channels();
         }
-        if (!stays && self.executor.is_pinned()) || output::flush(&mut self.executor, &mut self.link.0).await.is_err() {
+        if (!stays && self.executor.has_local_state())
+            || output::flush(&mut self.executor, &mut self.link.0).await.is_err()
+        {
             // The client notices the closed connection, and sets its state up again.
             return false;
         }

@@ -11,7 +11,7 @@
 
 use super::Connection;
 use crate::Server;
-use crate::executor::{Executor, Loan};
+use crate::executor::{Executor, Handoff, Mode};
 use base::codec::put_varint;
 use base::{Reader, Truncated};
 use engine::flags_of;
@@ -88,30 +88,37 @@ pub(super) fn loan_of(executor: &Executor) -> Arc<[u8]> {
 impl Connection {
     /// Continues the transaction of a connection that is lent to this node.
     pub(super) fn accept_loan(&mut self) -> Result<(), Truncated> {
-        let Executor { server, session, loan, .. } = &mut self.executor;
+        let Executor { server, session, mode, .. } = &mut self.executor;
         let Some(bytes) = session.loan.take() else { return Ok(()) };
         let mut reader = Reader::new(&bytes);
         let phase = reader.u8()?;
-        let loan = loan.insert(Box::new(Loan { only_receives: phase == LISTENING, ..Loan::default() }));
         if matches!(phase, CLOSED | LISTENING) {
+            *mode = Mode::Handoff(Box::new(Handoff { only_receives: phase == LISTENING, ..Handoff::default() }));
             return Ok(());
         }
         let (watch, token) = (reader.u8()?, reader.varint()?);
-        loan.watch = (watch == WATCHED).then_some(token);
-        loan.only_receives = watch == WATCHED_ELSEWHERE;
         let transaction = session.transaction.insert(Box::new(Transaction::empty()));
         queue_commands(server, transaction, phase, reader)?;
         transaction.has_lost_watch = watch == WATCH_LOST;
-        loan.command_count = transaction.commands().len();
+        *mode = Mode::Handoff(Box::new(Handoff {
+            only_receives: watch == WATCHED_ELSEWHERE,
+            command_count: transaction.commands().len(),
+            watch: (watch == WATCHED).then_some(token),
+            must_return: false,
+        }));
         Ok(())
     }
 
     /// What the first node needs to run the current command, if it must.
     pub(super) fn return_loan(&mut self) -> Option<Arc<[u8]>> {
-        let loan = self.executor.loan.take_if(|loan| loan.is_due)?;
+        let command_count = match &self.executor.mode {
+            Mode::Handoff(handoff) if handoff.must_return => handoff.command_count,
+            _ => return None,
+        };
+        self.executor.mode = Mode::Local;
         let Some(transaction) = self.executor.session.transaction.take() else { return Some(Arc::new([CLOSED])) };
         let mut returned = vec![phase_of(&transaction)];
-        put_commands(&mut returned, &transaction, loan.command_count);
+        put_commands(&mut returned, &transaction, command_count);
         Some(returned.into())
     }
 

@@ -112,7 +112,7 @@ async fn serve(server: Arc<Server>, shared: Arc<HustState>, queue: Vec<u8>) {
     let queues = &shared.wait_queues;
     while let Some(session) = queues.first(&queue) {
         let mut executor = Executor::for_session(&server, &session);
-        executor.set_stays(true);
+        executor.set_resident(true);
         let count = match executor.query(&wait_args(&queue, ROUND_MS)).await {
             Ok(reply) => reply.elements().get(1).and_then(Value::as_bytes).and_then(parse_i64).unwrap_or(0),
             // The clients wait on, until their own timeout.

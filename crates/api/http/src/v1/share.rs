@@ -105,7 +105,7 @@ pub async fn create(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
 /// The ID and the secret of the user's oldest access key that is not suspended.
 async fn access_key(ctx: &mut RequestContext<'_>) -> Result<Option<(Vec<u8>, Vec<u8>)>, CallError> {
     let mut executor = Executor::privileged(ctx.executor.server(), DbId(0));
-    executor.set_stays(ctx.executor.stays());
+    executor.set_resident(ctx.executor.is_resident());
     let user = Value::Bulk(ctx.executor.session().user.name().into());
     let listed = executor.query(&[b"ACCESSKEY", b"LIST"]).await?;
     let own = listed.elements().iter().filter_map(|key| match key.elements() {

@@ -209,7 +209,7 @@ impl Dispatcher<'_> {
         call.is_primary = session.is_primary;
         call.is_exact = session.is_exact;
         call.is_secure = session.is_secure;
-        call.debugs = session.debugs.is_some() && self.executor.stays;
+        call.debugs = session.debugs.is_some() && self.executor.is_resident();
         call.ignores_memory_limit = self.executor.ignores_memory_limit;
         call.ignores_quota = session.ignores_database_quota;
         call.is_of_guest = call.shard == 0 && self.executor.is_guest();
@@ -271,7 +271,7 @@ impl Dispatcher<'_> {
         let mut call = self.new_call(shard, resolved.spec.flags);
         call.leaves_receipts = leaves_receipt(resolved.spec);
         call.may_stray = resolved.spec.scope == Scope::Script && self.lets_scripts_stray();
-        call.is_repeatable |= self.executor.stays && is_repeatable(resolved.spec) && !publishes(resolved.spec);
+        call.is_repeatable |= self.executor.is_resident() && is_repeatable(resolved.spec) && !publishes(resolved.spec);
         call
     }
 
@@ -378,7 +378,7 @@ impl Dispatcher<'_> {
     }
 
     fn note_result(&mut self, call: &Call, called: &Called) -> Result<(), End> {
-        let is_cut_off = matches!(called, Err(Failure::Silent)) && call.shard == 0 && self.executor.stays;
+        let is_cut_off = matches!(called, Err(Failure::Silent)) && call.shard == 0 && self.executor.is_resident();
         let is_lost = matches!(
             called,
             Err(Failure::Unknown | Failure::Silent) | Ok((_, Answer { outcome: Outcome::Unknown, .. }))

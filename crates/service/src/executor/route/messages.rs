@@ -130,7 +130,7 @@ impl Dispatcher<'_> {
         if !self.executor.session.is_authenticated || !engine::acl::may_run(&self.executor.session, *resolved, args) {
             return Ok(None);
         }
-        if resolved.spec.route.state == State::Tracking && self.executor.stays {
+        if resolved.spec.route.state == State::Tracking && self.executor.is_resident() {
             self.find_redirect_target(args).await;
             self.executor.session.has_unsent_messages = true;
         }

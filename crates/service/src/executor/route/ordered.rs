@@ -135,7 +135,7 @@ impl Dispatcher<'_> {
     pub(super) fn try_order(&mut self, resolved: &Resolved, args: &Args<'_>) -> bool {
         let session = &self.executor.session;
         let is_plain = self.executor.collects
-            && self.executor.calls_main
+            && self.executor.mode.calls_main()
             && session.is_authenticated
             && !session.only_listens()
             && session.debugs.is_none()

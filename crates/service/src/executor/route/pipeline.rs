@@ -234,7 +234,7 @@ impl Dispatcher<'_> {
         }
         let call = |(shard, part): &(u32, Vec<usize>)| {
             let mut call = self.new_call(*shard, items[part[0]].resolved.spec.flags);
-            call.is_quick = self.executor.stays;
+            call.is_quick = self.executor.is_resident();
             // All answers of a round are in memory at once.
             call.shares_reply_memory = 1 < parts.len();
             call.reply_bytes_max = call.reply_bytes_max.map(|bytes| bytes / parts.len());

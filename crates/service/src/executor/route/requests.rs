@@ -8,31 +8,9 @@ use keyspace::Share;
 use std::sync::Arc;
 
 impl Executor {
-    /// Sets whether commands for shard 0 are sent to its leader as calls, too. The connection is then never forwarded.
-    #[inline]
-    pub fn set_calls_leader(&mut self, calls: bool) {
-        self.calls_leader = calls;
-        self.calls_main = false;
-    }
-
-    /// Decides whether the next command is sent as a call if it is for shard 0.
-    #[inline]
-    pub(in crate::executor) fn look_for_leader(&mut self) {
-        if self.stays || self.calls_leader {
-            // No command overtakes the collected ones, even if this node leads by now.
-            self.calls_main = (self.server.must_forward() || self.has_ordered()) && !self.session.monitors;
-        }
-    }
-
-    /// Whether the last command was sent as a call, or would have been if it was for shard 0.
-    #[inline]
-    pub(crate) fn has_called_main(&self) -> bool {
-        self.calls_main
-    }
-
     /// Another executor for this request, if commands for shard 0 may be sent as calls. Concurrent commands share their commits.
     pub fn for_concurrent_call(&self) -> Option<Executor> {
-        if !(self.stays || (self.calls_leader && self.server.must_forward())) {
+        if !(self.is_resident() || (self.mode.may_call_main() && self.server.must_forward())) {
             return None;
         }
         let (server, id) = (Arc::clone(&self.server), self.session.id);
@@ -41,20 +19,15 @@ impl Executor {
         session.s3_request.clone_from(&self.session.s3_request);
         session.is_secure = self.session.is_secure;
         let mut executor = Executor::with(server, client, session, self.origin);
-        executor.calls_leader = true;
+        executor.set_calls_leader(true);
         executor.is_abandoned = self.is_abandoned;
-        executor.set_stays(self.stays);
+        executor.set_resident(self.is_resident());
         Some(executor)
     }
 
     /// The reply for the last command, if it has ended because the outcome of a call is unknown.
     pub fn uncertain_reply(&self) -> Option<engine::Error> {
         self.routing.as_ref().filter(|routing| routing.is_uncertain).map(|_| super::calls::UNCERTAIN)
-    }
-
-    /// Whether commands may run on other nodes.
-    pub fn makes_calls(&self) -> bool {
-        self.routes() || ((self.stays || self.calls_leader) && self.server.must_forward())
     }
 
     /// Limits this request's commands on a whole spread database to one of its shards, counted by slot from 0. Returns false if

@@ -32,7 +32,8 @@ fn begins_write(call: &Call) -> bool {
 impl Executor {
     /// Whether this node's pause delays the calls of this client. Only the leader's pause delays those of a whole database.
     pub(super) fn obeys_pause(&self) -> bool {
-        let is_left_to_leader = self.uses_whole_database() && (self.calls_main || !self.server.shards().is_sharded());
+        let is_left_to_leader =
+            self.uses_whole_database() && (self.mode.calls_main() || !self.server.shards().is_sharded());
         !is_left_to_leader && !self.ignores_pause
     }
 

@@ -41,7 +41,7 @@ impl Dispatcher<'_> {
         // The next leader gets it from this node, or is this node. The leader itself shares the scripts of SCRIPT LOAD.
         if let State::ScriptText { at } = resolved.spec.route.state
             && resolved.spec.scope == engine::Scope::Script
-            && self.executor.calls_main
+            && self.executor.mode.calls_main()
             && self.executor.uses_whole_database()
         {
             preload(self.executor.server.host(), args.at(at.into()));

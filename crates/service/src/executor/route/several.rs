@@ -55,7 +55,7 @@ impl Dispatcher<'_> {
         let repeats = if flags.has(Flags::WRITE) { flags } else { Flags::READONLY };
         let (mut covered, mut values, mut missing): (Vec<Share>, _, _) = (Vec::new(), Vec::new(), Vec::new());
         let mut sources = Vec::new();
-        let blocked_at = (is_wait && self.executor.stays).then(std::time::Instant::now);
+        let blocked_at = (is_wait && self.executor.is_resident()).then(std::time::Instant::now);
         loop {
             let map = self.executor.server.shards().map();
             let is_open = |share: &Share| {

@@ -163,7 +163,7 @@ impl Dispatcher<'_> {
             && !self.executor.watches_remotely();
         // Without data, a transaction runs with the selected database unless it needs this node.
         let is_here = is_main && (uses_data || !self.is_away() || transaction.ensure_movable().is_err());
-        if is_here && !self.executor.calls_main && (!self.executor.server.must_forward() || !self.is_away()) {
+        if is_here && !self.executor.mode.calls_main() && (!self.executor.server.must_forward() || !self.is_away()) {
             self.executor.session.transaction = Some(transaction);
             return Ok(None);
         }
@@ -214,7 +214,7 @@ impl Dispatcher<'_> {
         put_transaction(&mut commands, transaction);
         transaction.commands().for_each(|(resolved, args)| self.remember_reads(&resolved, &args));
         let needs_receipt = |resolved: Resolved| {
-            leaves_receipt(resolved.spec) || (self.executor.stays && resolved.spec.flags.is_held())
+            leaves_receipt(resolved.spec) || (self.executor.mode.is_resident() && resolved.spec.flags.is_held())
         };
         let leaves_receipts = transaction.commands().any(|(resolved, _)| needs_receipt(resolved));
         loop {

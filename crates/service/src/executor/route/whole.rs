@@ -38,22 +38,6 @@ impl Drop for Listing {
 }
 
 impl Executor {
-    /// Whether the session stays on this node, and its database is in shard 0.
-    #[inline]
-    pub(in crate::executor) fn uses_whole_database(&self) -> bool {
-        self.stays && !self.server.shards().kinds().is_detached(self.session.db)
-    }
-
-    /// Whether the session stays on this node, and its commands reach whichever node leads.
-    pub(in crate::executor) fn follows_leader(&self) -> bool {
-        self.stays && !self.session.monitors
-    }
-
-    /// Whether the next command would be sent in a call, although the leader could also take the connection over.
-    pub(crate) fn may_forward_instead(&self) -> bool {
-        self.follows_leader() && self.uses_whole_database() && self.server.must_forward()
-    }
-
     /// Whether a command begins a debugging session, for which the leader needs the connection itself.
     pub(super) fn begins_debugging(&self, resolved: &Resolved) -> bool {
         self.session.debugs.is_some()
