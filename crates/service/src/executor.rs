@@ -13,6 +13,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `executor/mode.rs` | where commands run: on this node, or in calls to a leader |
+//! | `executor/state.rs` | what an executor remembers of its connection, its request and its command |
 //! | `executor/calls.rs` | the API for protocols: one command, or a transaction |
 //! | `executor/blocking.rs` | blocking commands that can be cancelled |
 //! | `executor/error.rs` | typed errors |
@@ -66,6 +67,7 @@ mod route;
 mod run;
 mod scratch;
 mod staging;
+mod state;
 mod stop;
 mod transfer;
 mod waits;
@@ -80,22 +82,19 @@ pub use self::permissions::{may, may_with_other_keys, readable_keys};
 pub use self::resolve::renamed_refusal;
 pub use self::root::root;
 pub(crate) use self::run::Progress;
+pub(crate) use self::state::DuringPause;
 pub use self::waits::{NO_LEADER, Transport};
 
+use self::state::{PerCommand, PerConnection, PerRequest};
 use crate::Server;
-use crate::shards::guests::Guest;
 use base::DbId;
 use clients::Client;
-use clients::statistics::Timer;
 use engine::Session;
 use engine::host::Clients;
 use engine::level::Level;
 use engine::run::{Moment, Scratch};
-use journal::Position;
 pub use net::future::BoxFuture;
-use node::cluster::LeaderEpoch;
 use std::sync::Arc;
-use std::time::Duration;
 use wire::reply::Protocol;
 use wire::reply_memory::ReplyMemory;
 
@@ -127,62 +126,15 @@ pub struct Executor {
     /// The replies.
     pub(crate) out: Vec<u8>,
     pub(crate) scratch: Scratch,
-    /// Started when the current command could begin.
-    pub(crate) timer: Timer,
-    /// `out` contains pushes.
-    pub(crate) has_pushes: bool,
-    /// How long the last blocking command ran before it began to wait, in nanoseconds.
-    ran_ns: u64,
-    /// How long the blocking command has waited before, in earlier calls or on this node. At least 1 if it has.
-    waited_ms: u64,
-    /// The epoch in which the commands began whose replies are not sent yet.
-    epoch: LeaderEpoch,
-    /// What must be in the page cache before the replies are sent, but need not be committed: what replies at level ONE
-    /// reveal, and job leases.
-    written_first: Position,
-    /// [`Executor::writes`] when the client last had all its replies.
-    earlier_writes: (Position, u64),
     origin: Origin,
-    ignores_memory_limit: bool,
-    /// This executor works for the one that has paused all clients.
-    pub(crate) ignores_pause: bool,
-    admission: observe::Admission,
-    /// A command that CLIENT PAUSE would delay fails instead.
-    fails_during_pause: bool,
-    /// The user and password of the current request, for the client's first node to check.
-    credentials: Option<Box<[Vec<u8>; 2]>>,
-    /// The session may have changed since the client's first node last heard of it.
-    has_unreported_modes: bool,
     pub(crate) mode: Mode,
-    /// How many times in a row another node has handed the connection back without a reply.
-    pub bounces_count: u32,
     /// Created when the first command is sent to another shard.
     routing: Option<Box<route::Routing>>,
-    /// The leader of shard 0 lists this client while it calls there.
-    is_listed: bool,
-    /// The caller runs [`Executor::run_pipelined`] before it uses the replies.
-    collects: bool,
-    /// See [`Executor::set_defers_gate`].
-    defers_gate: bool,
-    redo: redo::RedoList,
-    /// The client of a call, if this node lists it.
-    guest: Option<Arc<Guest>>,
-    /// All replies in `out` have passed a gate already.
-    is_settled: bool,
-    /// Another shard has kept the promise of the level for the current command, or the command was refused before it ran.
-    has_reached_level: bool,
-    /// The last command that ran here has written.
-    has_written: bool,
-    /// The leader of shard 0 has counted the current request towards the quotas of its user.
-    is_metered_by_leader: bool,
-    /// Set if a quota of the user refuses the current command.
-    throttled: Option<Box<quotas::Throttled>>,
-    /// The client has closed its connection during a long wait. No further command runs.
-    is_abandoned: bool,
-    /// The gate has held replies for so long that the client may have given up.
-    was_held_long: bool,
-    /// The sum of the long waits for partitions since replies were last sent.
-    lock_wait: Duration,
+    /// How many times in a row another node has handed the connection back without a reply.
+    pub bounces_count: u32,
+    pub(crate) connection: PerConnection,
+    pub(crate) request: PerRequest,
+    pub(crate) command: PerCommand,
 }
 
 impl Executor {
@@ -206,45 +158,28 @@ impl Executor {
                 ReplyMemory::new(client.memory().reservation(), if origin == Origin::Resp { 0 } else { 2 });
             scratch.memory.has_output_limit = origin != Origin::Call;
         }
+        let is_resp = origin == Origin::Resp;
         Executor {
-            timer: server.statistics.timer(),
-            epoch: server.node.leader_epoch(),
-            admission: observe::Admission {
-                pause_count: server.clients.pause_count(),
-                ends_with_kill: origin == Origin::Resp,
+            connection: PerConnection {
+                ignores_memory_limit: false,
+                during_pause: DuringPause::Waits,
+                admission: observe::Admission { pause_count: server.clients.pause_count(), ends_with_kill: is_resp },
+                has_unreported_modes: false,
+                is_listed: is_resp,
+                guest: None,
+                is_abandoned: false,
             },
+            request: PerRequest { collects: is_resp, ..PerRequest::new(server.node.leader_epoch()) },
+            command: PerCommand { timer: server.statistics.timer(), ..PerCommand::default() },
             server,
             client,
             session,
             out: Vec::new(),
             scratch,
-            has_pushes: false,
-            ran_ns: 0,
-            waited_ms: 0,
-            written_first: Position::ZERO,
-            earlier_writes: (Position::ZERO, 0),
             origin,
-            ignores_memory_limit: false,
-            ignores_pause: false,
-            fails_during_pause: false,
-            credentials: None,
-            has_unreported_modes: false,
             mode: Mode::Local,
-            bounces_count: 0,
             routing: None,
-            is_listed: origin == Origin::Resp,
-            collects: origin == Origin::Resp,
-            defers_gate: false,
-            redo: redo::RedoList::default(),
-            guest: None,
-            is_settled: false,
-            has_reached_level: false,
-            has_written: false,
-            is_metered_by_leader: false,
-            throttled: None,
-            is_abandoned: false,
-            was_held_long: false,
-            lock_wait: Duration::ZERO,
+            bounces_count: 0,
         }
     }
 
@@ -330,26 +265,28 @@ impl Executor {
     #[must_use]
     pub fn ignoring_memory_limit(mut self) -> Executor {
         self.session.ignores_database_quota = true;
-        Executor { ignores_memory_limit: true, ..self }
+        self.connection.ignores_memory_limit = true;
+        self
     }
 
     /// Has the leader of shard 0 list this client while it calls there. Large replies then arrive in parts.
     #[must_use]
-    pub fn listed_by_leader(self) -> Executor {
-        Executor { is_listed: true, ..self }
+    pub fn listed_by_leader(mut self) -> Executor {
+        self.connection.is_listed = true;
+        self
     }
 
     /// Sets whether [`Executor::execute`] leaves the gate to [`Executor::wait_committed`], so that several commands share a commit.
     /// If this node is deposed meanwhile, their outcome is unknown.
     #[inline]
     pub fn set_defers_gate(&mut self, defers: bool) {
-        self.defers_gate = defers;
+        self.request.defers_gate = defers;
     }
 
     /// Sets whether a command that CLIENT PAUSE would delay fails with [`ErrorCode::TryAgain`] instead. A caller that must
     /// not wait needs this, because a pause can begin after its own check.
     pub fn set_fails_during_pause(&mut self, fails: bool) {
-        self.fails_during_pause = fails;
+        self.connection.during_pause = if fails { DuringPause::Fails } else { DuringPause::Waits };
     }
 
     /// The state that all connections share.
@@ -396,7 +333,7 @@ impl Executor {
         let changed = self.session.user.name() != users.default().name();
         self.session.is_authenticated = self.session.may_skip_login(users);
         self.session.user = Arc::clone(users.default());
-        self.credentials = None;
+        self.request.credentials = None;
         if changed {
             self.update_registry();
         }
@@ -421,7 +358,7 @@ impl Executor {
     /// The time and the limits for the next command.
     #[inline]
     fn moment(&self) -> Moment {
-        Self::moment_of(&self.server, self.ignores_memory_limit)
+        Self::moment_of(&self.server, self.connection.ignores_memory_limit)
     }
 
     #[inline]

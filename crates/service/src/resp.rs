@@ -213,7 +213,7 @@ impl Connection {
             let is_diagnosis = batch.is_diagnosis() && self.executor.out.is_empty() && !self.executor.has_pipelined();
             let commands = &batch.commands[..batch.count];
             let (hashed, first_keys) = self.prefetch(input, commands, &mut batch.prefetch);
-            self.executor.timer = self.executor.server.statistics.timer();
+            self.executor.command.timer = self.executor.server.statistics.timer();
             self.executor.note_freeze();
             let mut has_read_ahead = false;
             for (command, first_key) in commands.iter().zip(first_keys) {

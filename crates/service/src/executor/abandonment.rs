@@ -97,8 +97,9 @@ impl Executor {
         may_drop: bool,
         transport: &mut dyn Transport,
     ) -> Ran {
-        let (before, since_ns, transport) = (self.lock_wait, env::monotonic_ns(), RefCell::new(transport));
-        let (waited, is_abandoned) = (Cell::from_mut(&mut self.lock_wait), Cell::from_mut(&mut self.is_abandoned));
+        let (before, since_ns, transport) = (self.request.lock_wait, env::monotonic_ns(), RefCell::new(transport));
+        let (waited, is_abandoned) =
+            (Cell::from_mut(&mut self.request.lock_wait), Cell::from_mut(&mut self.connection.is_abandoned));
         // The client's node cancels such a call only after it has allowed for that time.
         let is_plain_call = self.origin == Origin::Call && !resolved.spec.flags.has(Flags::BLOCKING);
         let (grace, moment) = (if is_plain_call { Duration::ZERO } else { GRACE }, Cell::from_mut(moment));
@@ -109,18 +110,18 @@ impl Executor {
                 is_abandoned.set(true);
             }
             // An expiry time counts from the end of the wait.
-            moment.set(Self::moment_of(&self.server, self.ignores_memory_limit));
+            moment.set(Self::moment_of(&self.server, self.connection.ignores_memory_limit));
             (!may_drop || !is_abandoned.get()).then(|| moment.get())
         };
         let inner = NestedObserver {
             server: &self.server,
             client: &self.client,
-            timer: Cell::new(self.timer),
-            admission: self.admission,
+            timer: Cell::new(self.command.timer),
+            admission: self.connection.admission,
         };
         let observer = WaitObserver { inner, resume: &resume };
         self.client.begin_command(resolved.number());
-        (self.is_settled, self.scratch.may_yield) = (false, true);
+        (self.request.is_settled, self.scratch.may_yield) = (false, true);
         let engine = self.server.engine(&observer);
         let ran = run::run(engine, resolved, &mut self.session, args, &moment.get(), &mut self.out, &mut self.scratch);
         self.scratch.may_yield = false;
@@ -130,7 +131,7 @@ impl Executor {
     /// Notes that the client waits for no reply any more.
     #[inline]
     pub(crate) fn forget_lock_waits(&mut self) {
-        self.lock_wait = Duration::ZERO;
+        self.request.lock_wait = Duration::ZERO;
     }
 
     /// Notes that a request has waited since `since_ns`, by [`env::monotonic_ns`]. If its client has given up meanwhile, all commands
@@ -142,7 +143,7 @@ impl Executor {
     /// As [`Executor::note_wait`], for a wait of this length.
     pub async fn note_wait_of(&mut self, time: Duration, transport: &mut dyn Transport) {
         if GRACE <= time && !self.mode.is_pinned() {
-            self.is_abandoned |= has_closed(transport).await;
+            self.connection.is_abandoned |= has_closed(transport).await;
         }
     }
 
@@ -151,7 +152,7 @@ impl Executor {
     #[inline]
     pub(crate) fn note_freeze(&mut self) {
         if net::freeze::has_left(self.client.descriptor(), self.clock_ns()) {
-            self.is_abandoned = true;
+            self.connection.is_abandoned = true;
         }
     }
 
@@ -168,13 +169,13 @@ impl Executor {
 
     /// Leaves a wait since `since_ns` to the next [`Executor::note_gate_wait`].
     pub(super) fn note_hold(&mut self, since_ns: u64) {
-        self.was_held_long |= GRACE <= elapsed(since_ns);
+        self.request.was_held_long |= GRACE <= elapsed(since_ns);
     }
 
     /// As [`Executor::note_wait`], for the last wait at the gate. The rest of a long pipeline may still be unread.
     #[inline]
     pub async fn note_gate_wait(&mut self, transport: &mut dyn Transport) {
-        if std::mem::take(&mut self.was_held_long) {
+        if std::mem::take(&mut self.request.was_held_long) {
             self.note_wait_of(GRACE, transport).await;
         }
     }
@@ -185,7 +186,7 @@ impl Executor {
         since_ns: u64,
         transport: &'t mut dyn Transport,
     ) -> impl Future<Output = ()> + Send + use<'t> {
-        let is_abandoned = self.is_abandoned;
+        let is_abandoned = self.connection.is_abandoned;
         let is_pinned = self.mode.is_pinned();
         async move {
             if is_pinned {

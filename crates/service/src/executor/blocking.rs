@@ -54,7 +54,7 @@ impl Executor {
             let ranges = ranges_of(args);
             let args = ranges.args(&[]);
             let (resolved, mut moment) = (resolve_composed(&self.session, &args), self.moment());
-            self.timer = self.server.statistics.timer();
+            self.command.timer = self.server.statistics.timer();
             let progress = self.try_execute(&args, &resolved, &mut moment);
             match self.run_to_flow(progress, &args, &resolved, &mut moment, &mut NoSocket).await? {
                 None => {}

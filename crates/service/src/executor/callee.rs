@@ -95,8 +95,8 @@ impl<'c> Callee<'c> {
         };
         let session = Session::new(call.client, server.host().users());
         let mut executor = Executor::with(server, client, session, Origin::Call);
-        executor.admission.ends_with_kill = guest.as_ref().is_some_and(|guest| guest.is_resp);
-        executor.guest = guest;
+        executor.connection.admission.ends_with_kill = guest.as_ref().is_some_and(|guest| guest.is_resp);
+        executor.connection.guest = guest;
         Callee { executor, caller, link, ranges: Ranges::new() }
     }
 
@@ -106,7 +106,7 @@ impl<'c> Callee<'c> {
         let (session, users) = (&mut executor.session, executor.server.host().users());
         session.db = call.db;
         let Some(user) = find_user(users, &call.user) else { return false };
-        match &executor.guest {
+        match &executor.connection.guest {
             Some(guest) if guest.is_resp && call.takes_parts => {
                 session.takes_string_slices = true;
                 executor.scratch.memory = ReplyMemory::new(executor.client.memory().reservation(), 0);
@@ -118,7 +118,7 @@ impl<'c> Callee<'c> {
                 session.address = (call.shard == 0).then(|| call.address.as_str().into());
             }
         }
-        let is_sent_whole = self.link.number != 0 && !(call.takes_parts && executor.guest.is_some());
+        let is_sent_whole = self.link.number != 0 && !(call.takes_parts && executor.connection.guest.is_some());
         executor.scratch.memory.receiver_bytes_max =
             call.reply_bytes_max.filter(|_| is_sent_whole || call.step.is_some());
         session.user = user;
@@ -140,8 +140,8 @@ impl<'c> Callee<'c> {
         session.debugs = call.debugs.then_some(engine::DebugMode::Apart);
         session.protocol = if call.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         session.ignores_database_quota = call.ignores_quota || call.ignores_memory_limit;
-        executor.ignores_memory_limit = call.ignores_memory_limit;
-        executor.waited_ms = call.waited_ms;
+        executor.connection.ignores_memory_limit = call.ignores_memory_limit;
+        executor.command.waited_ms = call.waited_ms;
         true
     }
 
@@ -157,7 +157,7 @@ impl<'c> Callee<'c> {
         };
         // It has arrived, so it cannot be refused. But this node's own clients must leave room for it.
         let _request_memory =
-            (self.executor.guest.is_some() && budget::UNCOUNTED_BYTES_MAX < commands.len()).then(|| {
+            (self.executor.connection.guest.is_some() && budget::UNCOUNTED_BYTES_MAX < commands.len()).then(|| {
                 let mut memory = self.executor.client.memory().reservation();
                 memory.force(commands.len());
                 memory
@@ -177,7 +177,7 @@ impl<'c> Callee<'c> {
         };
         // A client that tracks keys gets the invalidations for its own writes together with their replies, from any shard.
         let awaits_notifications = call.is_tracked || self.executor.awaits_notifications();
-        let Executor { server, session, epoch, .. } = &mut self.executor;
+        let Executor { server, session, request, .. } = &mut self.executor;
         session.subscription_count = 0;
         session.has_unsent_messages |= awaits_notifications && self.caller.has_written(session);
         if let (Watch::Begin(token) | Watch::Continue(token), Some(transaction)) =
@@ -185,7 +185,7 @@ impl<'c> Callee<'c> {
             && !transaction.is_open()
         {
             let watched =
-                Watched { transaction, server: Arc::downgrade(server), epoch: *epoch, link: self.link.number };
+                Watched { transaction, server: Arc::downgrade(server), epoch: request.epoch, link: self.link.number };
             server.shards().watches.lock().insert(token, watched);
         }
     }
@@ -201,7 +201,7 @@ impl<'c> Callee<'c> {
             // A transaction needs more replies, and the client's node is about to close its connection anyway.
             return Err(if call.joins_transactions { Outcome::Closes } else { Outcome::Ran });
         }
-        let Executor { server, session, epoch, out, .. } = &mut self.executor;
+        let Executor { server, session, request, out, .. } = &mut self.executor;
         if call.is_tracked {
             server.note_tracked();
         }
@@ -211,7 +211,7 @@ impl<'c> Callee<'c> {
             Outcome::NoScript
         })?;
         if let Watch::Continue(token) = call.watch {
-            session.transaction = Some(server.take_watched(token, *epoch).ok_or(Outcome::WatchLost)?);
+            session.transaction = Some(server.take_watched(token, request.epoch).ok_or(Outcome::WatchLost)?);
         }
         Ok(commands)
     }
@@ -222,7 +222,7 @@ impl<'c> Callee<'c> {
         let mut moment = executor.moment();
         let mut has_read_ahead = false;
         let mut previous: Option<Resolved> = None;
-        let takes_parts = call.takes_parts && executor.guest.is_some();
+        let takes_parts = call.takes_parts && executor.connection.guest.is_some();
         let mut large = call.large.as_deref();
         loop {
             let (args, resolved) = if !reader.is_empty() {
@@ -263,7 +263,7 @@ impl<'c> Callee<'c> {
                 }
                 match executor.finish_boxed(progress, args, &resolved, &mut moment, caller).await {
                     Ok(None) => {}
-                    Ok(Some(_)) if executor.guest.is_some() => {
+                    Ok(Some(_)) if executor.connection.guest.is_some() => {
                         caller.ends.push(executor.out.len());
                         return Outcome::Closes;
                     }
@@ -333,7 +333,10 @@ impl Executor {
     fn is_full(&self, may_write: bool) -> bool {
         REPLIES_BYTES_MAX <= self.out.len()
             || self.scratch.apart.bytes() != 0
-            || (self.server.clients.is_pausing() && self.guest.is_some() && !self.out.is_empty() && may_write)
+            || (self.server.clients.is_pausing()
+                && self.connection.guest.is_some()
+                && !self.out.is_empty()
+                && may_write)
             || (may_write && self.session.receipts.as_deref().is_some_and(Receipts::is_crowded))
     }
 

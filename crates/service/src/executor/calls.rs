@@ -40,9 +40,9 @@ impl Executor {
     /// Begins a new request, and discards the replies to the last one.
     #[inline]
     pub fn begin(&mut self) {
-        self.timer = Timer::default();
-        if !self.redo.is_clean() {
-            self.redo.abandon();
+        self.command.timer = Timer::default();
+        if !self.request.redo.is_clean() {
+            self.request.redo.abandon();
         }
         self.out.clear();
         self.scratch.memory.release();
@@ -68,7 +68,7 @@ impl Executor {
     /// has run.
     #[inline]
     pub fn clock_ns(&self) -> u64 {
-        self.timer.read_ns().unwrap_or_else(env::monotonic_ns)
+        self.command.timer.read_ns().unwrap_or_else(env::monotonic_ns)
     }
 
     /// The replies to this request's commands, errors included, in the session's protocol.
@@ -131,14 +131,14 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Range<usize>, CallError> {
         let (start, resolved, mut moment) = (self.out.len(), Ok(resolved), self.moment());
-        self.timer = self.server.statistics.timer();
+        self.command.timer = self.server.statistics.timer();
         let progress = self.try_execute(&args, &resolved, &mut moment);
         if !matches!(progress, Progress::Finished)
             && let Some(end) = self.finish_boxed(progress, args, &resolved, &mut moment, transport).await?
         {
             return Err(end.into());
         }
-        if !self.redo.entries.is_empty() {
+        if !self.request.redo.entries.is_empty() {
             Box::pin(self.settle_request(transport)).await?;
         }
         ErrorReply::check(&self.out[start..])?;
@@ -171,10 +171,10 @@ impl Executor {
             if bytes_max < self.out.len() || !resolved.as_ref().is_ok_and(super::route::shares_call) {
                 break;
             }
-            self.timer = self.server.statistics.timer();
-            self.collects = true;
+            self.command.timer = self.server.statistics.timer();
+            self.request.collects = true;
             let progress = self.try_execute(&args, &resolved, &mut moment);
-            self.collects = false;
+            self.request.collects = false;
             match progress {
                 Progress::Finished => {}
                 Progress::NotBegun if self.has_pipelined() => break,
@@ -183,7 +183,7 @@ impl Executor {
         }
         if self.has_pipelined() {
             Box::pin(self.dispatcher(transport).run_ordered(bytes_max)).await?;
-        } else if !self.redo.entries.is_empty() {
+        } else if !self.request.redo.entries.is_empty() {
             self.settle_request(transport).await?;
         }
         let mut rest = &self.out[start..];

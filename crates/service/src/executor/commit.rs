@@ -59,9 +59,9 @@ impl Executor {
     /// Begins a new group of requests. Call it only if no response waits for [`Executor::wait_committed`].
     #[inline]
     pub fn begin_turn(&mut self) {
-        self.redo.clear();
+        self.request.redo.clear();
         let epoch = self.server.node.leader_epoch();
-        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+        if std::mem::replace(&mut self.request.epoch, epoch) != epoch {
             // A snapshot may have replaced the journal with a shorter one.
             let (session, end) = (&mut self.session, self.server.node.journal.effects_end());
             (session.written, session.revealed) = (session.written.min(end), session.revealed.min(end));
@@ -70,15 +70,15 @@ impl Executor {
 
     /// What the replies so far depend on.
     pub fn commit_token(&self) -> CommitToken {
-        CommitToken::new(self.session.revealed, self.written_first)
+        CommitToken::new(self.session.revealed, self.request.written_first)
     }
 
     /// Makes [`Executor::wait_committed`] wait for `token`, too.
     pub fn depend_on(&mut self, token: CommitToken) {
-        self.is_settled = false;
-        self.redo.abandon();
+        self.request.is_settled = false;
+        self.request.redo.abandon();
         self.session.revealed = self.session.revealed.max(token.revealed);
-        self.written_first = self.written_first.max(token.written);
+        self.request.written_first = self.request.written_first.max(token.written);
     }
 
     /// Makes [`Executor::wait_committed`] wait for every write of this node so far.
@@ -97,12 +97,16 @@ impl Executor {
 
     /// Whether the replies so far may be sent now, in a cluster.
     pub(super) fn passes_gate(&self) -> bool {
-        self.server.node.cluster.as_ref().is_some_and(|cluster| cluster.passes(self.epoch, self.session.revealed))
+        self.server
+            .node
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.passes(self.request.epoch, self.session.revealed))
     }
 
     /// As [`Executor::wait_committed`], but a failure is not counted.
     pub(crate) async fn pass_gate(&mut self) -> Result<(), CommitError> {
-        if self.is_settled {
+        if self.request.is_settled {
             return Ok(());
         }
         #[cfg(debug_assertions)]
@@ -110,10 +114,12 @@ impl Executor {
         let held = self.client.hold();
         // Clients of other nodes share a connection, whose task gathers their replies.
         let is_ready = (self.origin == Origin::Call || self.session.has_first_node) && self.passes_gate();
-        let settled = if is_ready { Ok(0) } else { self.server.node.settle(self.epoch, self.session.revealed).await };
+        let settled =
+            if is_ready { Ok(0) } else { self.server.node.settle(self.request.epoch, self.session.revealed).await };
         let held_ns = match settled {
-            Err(CommitError::Deposed) if self.is_resident() && self.redo.is_clean() => {
-                self.was_held_long |= GRACE < Duration::from_nanos(env::monotonic_ns().saturating_sub(self.clock_ns()));
+            Err(CommitError::Deposed) if self.is_resident() && self.request.redo.is_clean() => {
+                self.request.was_held_long |=
+                    GRACE < Duration::from_nanos(env::monotonic_ns().saturating_sub(self.clock_ns()));
                 0
             }
             settled => settled?,
@@ -121,11 +127,11 @@ impl Executor {
         if held_ns != 0 {
             let wait = if self.server.node.cluster.is_some() { Wait::Network } else { Wait::Sync };
             self.server.statistics.record_commit_wait(wait, held_ns, &self.client);
-            self.was_held_long |= GRACE < Duration::from_nanos(held_ns);
+            self.request.was_held_long |= GRACE < Duration::from_nanos(held_ns);
         }
-        if self.written_first != Position::ZERO {
+        if self.request.written_first != Position::ZERO {
             let (journal, end) =
-                (&self.server.node.journal, std::mem::replace(&mut self.written_first, Position::ZERO));
+                (&self.server.node.journal, std::mem::replace(&mut self.request.written_first, Position::ZERO));
             // If another node leads by now, the journal may have been truncated.
             journal.write_through(end.min(journal.tail()))?;
         }
@@ -137,10 +143,10 @@ impl Executor {
         #[cfg(debug_assertions)]
         self.reach(net::faults::Step::LeaveGate).await;
         if self.is_resident() {
-            self.redo.has_unsent_messages |= self.redo.epoch.is_some() && self.awaits_notifications();
+            self.request.redo.has_unsent_messages |= self.request.redo.epoch.is_some() && self.awaits_notifications();
             self.begin_turn();
         }
-        if self.session.has_unsent_messages || self.redo.has_unsent_messages {
+        if self.session.has_unsent_messages || self.request.redo.has_unsent_messages {
             Box::pin(self.wait_for_messages()).await?;
         }
         Ok(())
@@ -158,12 +164,12 @@ impl Executor {
     /// Waits until other nodes have the subscriptions and the messages of the commands so far.
     #[cold]
     pub(super) async fn wait_for_messages(&mut self) -> Result<(), CommitError> {
-        let has_unsent =
-            std::mem::take(&mut self.session.has_unsent_messages) | std::mem::take(&mut self.redo.has_unsent_messages);
+        let has_unsent = std::mem::take(&mut self.session.has_unsent_messages)
+            | std::mem::take(&mut self.request.redo.has_unsent_messages);
         let are_relayed = self.server.shards().is_sharded() || self.server.has_failover();
         let since_ns = env::monotonic_ns();
         if has_unsent && are_relayed && !self.server.router().await_messages(self.server.shard()).await {
-            self.redo.abandon();
+            self.request.redo.abandon();
             return Err(CommitError::Deposed);
         }
         self.note_hold(since_ns);
@@ -198,7 +204,7 @@ impl Executor {
     /// Lets a test hold a command at a step.
     #[cfg(debug_assertions)]
     async fn reach(&mut self, step: net::faults::Step) {
-        if self.origin == Origin::Call || self.session.has_first_node || !self.redo.entries.is_empty() {
+        if self.origin == Origin::Call || self.session.has_first_node || !self.request.redo.entries.is_empty() {
             self.server.reach(self.session.id, self.server.shard(), || step).await;
         }
     }
@@ -213,7 +219,7 @@ impl Executor {
 
     /// Lets the replies so far leave without the gate. They must reveal no data.
     pub(crate) fn skip_gate(&mut self) {
-        self.is_settled = !self.has_pushes;
+        self.request.is_settled = !self.request.has_pushes;
     }
 
     /// Identifies this executor's last write. It changes with every write.

@@ -64,7 +64,7 @@ impl Executor {
             && !loan.must_return
             && let Some((token, transaction)) = loan.watch.take().zip(self.session.transaction.as_mut())
         {
-            transaction.adopt_watches(self.server.take_watched(token, self.epoch));
+            transaction.adopt_watches(self.server.take_watched(token, self.request.epoch));
         }
         loan.must_return
     }
@@ -73,14 +73,14 @@ impl Executor {
     /// that checks them, too, before it runs a command.
     pub fn remember_credentials(&mut self, user: Vec<u8>, password: Vec<u8>) {
         if self.session.hops != 0 {
-            self.credentials = Some(Box::new([user, password]));
+            self.request.credentials = Some(Box::new([user, password]));
         }
     }
 
     /// Tells the first node if the session may have changed, so that its CLIENT LIST and CLIENT KILL know of that.
     #[inline]
     pub(crate) fn report_modes(&mut self, transport: &mut dyn Transport) {
-        if std::mem::take(&mut self.has_unreported_modes)
+        if std::mem::take(&mut self.connection.has_unreported_modes)
             && let Some(first_node) = transport.first_node()
         {
             first_node.report(&self.state().to_payload());
@@ -103,7 +103,7 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Option<Replied>, End> {
         let spec = resolved.spec;
-        self.has_unreported_modes |= spec.flags.has(Flags::OF_CONNECTION);
+        self.connection.has_unreported_modes |= spec.flags.has(Flags::OF_CONNECTION);
         let stays = self.session.queues(spec) || (self.session.only_listens() && !spec.flags.has(Flags::SUBSCRIBER));
         if stays || !Placement::of(resolved).is_first_node() || transport.first_node().is_none() {
             return Ok(None);
@@ -146,7 +146,7 @@ impl Executor {
         // Only RESP has sent its earlier replies by now.
         self.wait_committed().await.map_err(|_| End::Io)?;
         let Some(first_node) = transport.first_node() else { return Ok(None) };
-        let credentials = self.credentials.as_deref().map(|[user, password]| [&user[..], &password[..]]);
+        let credentials = self.request.credentials.as_deref().map(|[user, password]| [&user[..], &password[..]]);
         let call = Call { state: self.state(), credentials, args: args.iter().collect() };
         let answer = self.client.unless_aborted(first_node.call(&call.encode())).await.ok_or(End::Killed)??;
         let answer = Answer::decode(answer).await?;
@@ -186,7 +186,7 @@ impl Executor {
         let ranges = ranges_of(&call.args);
         let args = ranges.args(&[]);
         let (resolved, mut moment) = (run::resolve(table(), &args), self.moment());
-        self.timer = self.server.statistics.timer();
+        self.command.timer = self.server.statistics.timer();
         let progress = self.try_execute(&args, &resolved, &mut moment);
         self.finish_boxed(progress, args, &resolved, &mut moment, &mut NoSocket).await
     }

@@ -57,8 +57,8 @@ impl Executor {
     /// Whether the command whose reply begins at `start` needs [`Executor::reach_level`]. One that has failed without a write does
     /// not wait for all members, because NOREPLICAS would say that it was applied.
     pub(super) fn must_reach_level(&mut self, start: usize) -> bool {
-        let has_written = std::mem::take(&mut self.has_written);
-        !std::mem::take(&mut self.has_reached_level)
+        let has_written = std::mem::take(&mut self.command.has_written);
+        !std::mem::take(&mut self.command.has_reached_level)
             && match self.session.level {
                 Level::Quorum => false,
                 Level::One | Level::Strong => true,
@@ -86,7 +86,7 @@ impl Executor {
         match self.session.level {
             Level::Quorum => {}
             Level::One => {
-                self.written_first = self.written_first.max(self.session.revealed);
+                self.request.written_first = self.request.written_first.max(self.session.revealed);
                 self.session.revealed = before;
             }
             Level::Strong => {

@@ -224,14 +224,14 @@ impl Executor {
                 }
             },
         }
-        self.is_settled = true;
+        self.request.is_settled = true;
         ends.push(self.out.len());
         Outcome::Ran
     }
 
     /// Waits until the result may be revealed.
     async fn confirm_step(&mut self, kind: Kind, receipt: &mut Receipt) -> Option<()> {
-        assert!(!self.is_settled, "no step skips the gate");
+        assert!(!self.request.is_settled, "no step skips the gate");
         match kind {
             Kind::Ask | Kind::Abort => self.server.node.cluster.as_ref()?.confirm_leadership().await.ok()?,
             Kind::Run | Kind::Apply | Kind::Read if matches!(self.session.level, Level::All | Level::Strong) => {
@@ -390,7 +390,7 @@ impl Executor {
         };
         let mut runner = match Runner::begin(engine, &mut self.session, work, &moment, &mut self.out, &mut self.scratch)
         {
-            Ok(runner) if server.node.leader_epoch() == self.epoch => runner,
+            Ok(runner) if server.node.leader_epoch() == self.request.epoch => runner,
             Err(BeginError::Busy) => return Err(server.scripts().busy_error().map_or(Stop::Elsewhere, Stop::Error)),
             Ok(_) | Err(BeginError::NotLeader) => return Err(Stop::Elsewhere),
         };

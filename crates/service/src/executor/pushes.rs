@@ -34,7 +34,7 @@ impl Executor {
 
     /// The messages have been sent.
     pub fn pushes_are_written(&mut self) {
-        self.has_pushes = false;
+        self.request.has_pushes = false;
         self.client.feed.written();
     }
 

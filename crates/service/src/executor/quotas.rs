@@ -33,7 +33,7 @@ pub(super) enum Throttled {
 impl Executor {
     /// Counts a request of a protocol other than RESP, and its connection, for `user`. The error is THROTTLED.
     pub fn admit_request(&mut self, user: &Arc<Account>) -> Result<(), ErrorReply> {
-        self.is_metered_by_leader = false;
+        self.request.is_metered_by_leader = false;
         ensure_admitted(&Usage::Request.count(user, &mut self.session.slot))
     }
 
@@ -48,7 +48,7 @@ impl Executor {
             && self.server.must_forward()
             && let Some(verdict) = self.meter_on_leader(Usage::Request, transport).await
         {
-            (self.is_metered_by_leader, self.session.slot) = (true, ConnectionSlot::default());
+            (self.request.is_metered_by_leader, self.session.slot) = (true, ConnectionSlot::default());
             return ensure_admitted(&verdict);
         }
         self.admit_request(&user)
@@ -58,7 +58,7 @@ impl Executor {
     pub(crate) async fn free_slot_on_leader(&mut self, transport: &mut dyn Transport) {
         if transport.first_node().is_some() {
             self.session.slot = ConnectionSlot::default();
-        } else if self.is_listed && self.session.user.meter().has_quota() && self.server.has_failover() {
+        } else if self.connection.is_listed && self.session.user.meter().has_quota() && self.server.has_failover() {
             self.meter_on_leader(Usage::End, transport).await;
         }
     }
@@ -89,9 +89,12 @@ impl Executor {
         let mut left_count = (0..commands.count()).filter(counts).count().saturating_sub(1) as u64;
         while 0 < left_count {
             let usage = Usage::Turns(left_count);
-            let verdict =
-                if self.is_metered_by_leader { Box::pin(self.meter_on_leader(usage, transport)).await } else { None };
-            self.is_metered_by_leader = verdict.is_some();
+            let verdict = if self.request.is_metered_by_leader {
+                Box::pin(self.meter_on_leader(usage, transport)).await
+            } else {
+                None
+            };
+            self.request.is_metered_by_leader = verdict.is_some();
             let verdict = verdict.unwrap_or_else(|| usage.count(&user, &mut self.session.slot));
             left_count = left_count.saturating_sub(verdict.turn_count);
             if verdict.delay_ns != 0 {
@@ -106,7 +109,7 @@ impl Executor {
     #[inline(never)]
     pub(super) fn throttles(&mut self, spec: &Spec) -> bool {
         let session = &mut self.session;
-        let guest = self.guest.as_ref().filter(|guest| guest.is_resp);
+        let guest = self.connection.guest.as_ref().filter(|guest| guest.is_resp);
         if (self.origin != Origin::Resp && guest.is_none())
             || !session.is_authenticated
             || spec.flags.has(Flags::NO_AUTH)
@@ -126,7 +129,7 @@ impl Executor {
                 Err(error) => Throttled::Refused(error, Flow::Done),
             },
         };
-        self.throttled = Some(Box::new(throttled));
+        self.command.throttled = Some(Box::new(throttled));
         true
     }
 }

@@ -81,7 +81,7 @@ impl Executor {
             return self.remember_other_run(run);
         }
         let effect = if run.wrote { Effect::Write(session.written) } else { Effect::Read };
-        let source = self.redo.keep(run.resolved, run.args, self.scratch.source.as_ref());
+        let source = self.request.redo.keep(run.resolved, run.args, self.scratch.source.as_ref());
         self.add_entry(source, effect, run.start, self.session.db);
     }
 
@@ -91,7 +91,7 @@ impl Executor {
         matches!(self.session.level, Level::Quorum | Level::Strong)
             && self.session.is_replied_to()
             && !self.session.monitors
-            && !self.defers_gate
+            && !self.request.defers_gate
     }
 
     #[inline(never)]
@@ -99,9 +99,9 @@ impl Executor {
         let spec = resolved.spec;
         let executed = self.scratch.executed.take();
         let has_published = std::mem::take(&mut self.session.has_unsent_messages);
-        self.redo.has_unsent_messages |= has_published;
-        if !self.session.is_replied_to() && !self.redo.is_clean() {
-            return self.redo.abandon();
+        self.request.redo.has_unsent_messages |= has_published;
+        if !self.session.is_replied_to() && !self.request.redo.is_clean() {
+            return self.request.redo.abandon();
         }
         let uses_data =
             (spec.flags.is_held() || spec.flags.has(Flags::READONLY)) && !spec.flags.has(Flags::OF_CONNECTION);
@@ -112,7 +112,7 @@ impl Executor {
         }
         // One that locks a partition at a time has several records.
         if !self.can_redo() || !matches!(flow, Flow::Done) || (spec.scope == Scope::Each && spec.flags.is_held()) {
-            return self.redo.abandon();
+            return self.request.redo.abandon();
         }
         let effect = match spec.scope {
             _ if wrote => Effect::Write(self.session.written),
@@ -123,9 +123,9 @@ impl Executor {
         let (source, db) = match executed {
             Some((transaction, db)) if can_repeat(&transaction) => (Source::Transaction(transaction), db),
             Some((_, db)) => (Source::Missing, db),
-            None => (self.redo.keep(resolved, args, self.scratch.source.as_ref()), self.session.db),
+            None => (self.request.redo.keep(resolved, args, self.scratch.source.as_ref()), self.session.db),
         };
-        self.redo.is_strong |= self.session.level == Level::Strong;
+        self.request.redo.is_strong |= self.session.level == Level::Strong;
         self.add_entry(source, effect, start, db);
     }
 
@@ -137,19 +137,19 @@ impl Executor {
         start: usize,
         written: Position,
     ) {
-        self.epoch = epoch;
+        self.request.epoch = epoch;
         if !self.can_redo() || self.server.leader_epoch().last_led() != epoch {
-            return self.redo.abandon();
+            return self.request.redo.abandon();
         }
         let effect = if self.session.written < written { Effect::Write(written) } else { Effect::Read };
-        self.redo.is_strong |= self.session.level == Level::Strong;
+        self.request.redo.is_strong |= self.session.level == Level::Strong;
         self.add_entry(Source::Waiter(Arc::clone(waiter), begun_ns), effect, start, self.session.db);
     }
 
     #[inline]
     fn add_entry(&mut self, source: Source, effect: Effect, start: usize, db: base::DbId) {
         let entry = Entry { source, effect, reply: start..self.out.len(), db, protocol: self.session.protocol };
-        self.redo.add(entry, &self.session, || self.server.node.leader_epoch());
+        self.request.redo.add(entry, &self.session, || self.server.node.leader_epoch());
     }
 
     /// As [`Executor::wait_committed`]. If this node is deposed meanwhile, the replies may change.
@@ -169,10 +169,10 @@ impl Executor {
         transport: &'f mut dyn Transport,
     ) -> BoxFuture<'f, Result<(), CommitError>> {
         Box::pin(async move {
-            let list = std::mem::take(&mut self.redo);
+            let list = std::mem::take(&mut self.request.redo);
             let may_recover = self.is_resident() && matches!(error, CommitError::Deposed) && !list.is_abandoned();
             if !may_recover || self.replace_replies(&list, transport).await.is_none() {
-                self.redo.abandon();
+                self.request.redo.abandon();
                 self.note_interrupted(&error);
                 return Err(error);
             }
@@ -190,7 +190,7 @@ impl Executor {
         tracing::debug!(client = self.client.id(), count = undone.len(), "repeating the commands of a former leader");
         self.session.written = self.session.written.min(end);
         self.session.revealed = Position::ZERO;
-        self.written_first = Position::ZERO;
+        self.request.written_first = Position::ZERO;
         // The repeated commands must not overtake these messages.
         self.session.has_unsent_messages |= list.has_unsent_messages;
         self.wait_for_messages().await.ok()?;
@@ -224,11 +224,11 @@ impl Executor {
                 }
                 if let Some(ran_ns) = first_begun_ns.take() {
                     let begun_ns = if let Source::Waiter(_, begun_ns) = entry.source { begun_ns } else { ran_ns };
-                    substitute.executor.waited_ms = env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000;
+                    substitute.executor.command.waited_ms = env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000;
                 }
             }
             substitute.repeat(entry, list).await?;
-            substitute.executor.waited_ms = 0;
+            substitute.executor.command.waited_ms = 0;
             done = entry.reply.end;
         }
         substitute.append(&replies[done..]).await?;
@@ -259,8 +259,8 @@ impl<'t> Substitute<'t> {
         let mut executor =
             Executor::with(Arc::clone(&original.server), Arc::clone(&original.client), session, Origin::Protocol);
         executor.session.protocol = original.session.protocol;
-        executor.collects = true;
-        executor.is_abandoned = original.is_abandoned;
+        executor.request.collects = true;
+        executor.connection.is_abandoned = original.connection.is_abandoned;
         executor.set_resident(true);
         Substitute { executor: Box::new(executor), transport: Watching(transport) }
     }
@@ -283,7 +283,7 @@ impl<'t> Substitute<'t> {
     /// Has shard 0 publish a message that it may have published before, with the same number.
     pub(super) async fn publish_again(&mut self, resolved: &Resolved, args: &Args<'_>, number: u64) -> Result<(), End> {
         self.executor.run_pipelined(&mut self.transport).await?;
-        if self.executor.is_abandoned {
+        if self.executor.connection.is_abandoned {
             return self.run(*resolved, *args).await;
         }
         let mut moment = self.executor.moment();
@@ -293,7 +293,7 @@ impl<'t> Substitute<'t> {
             .run_on_leader(resolved, args, &mut moment, env::monotonic_ns())
             .await?;
         self.executor.session.message_number = 0;
-        self.executor.has_reached_level = false;
+        self.executor.command.has_reached_level = false;
         Ok(())
     }
 
@@ -347,8 +347,8 @@ impl<'t> Substitute<'t> {
         self.executor.run_pipelined(&mut self.transport).await?;
         self.executor.settle(&mut self.transport).await.map_err(|_| End::Io)?;
         original.out.append(&mut self.executor.out);
-        original.has_pushes |= self.executor.has_pushes;
-        original.is_abandoned |= self.executor.is_abandoned;
+        original.request.has_pushes |= self.executor.request.has_pushes;
+        original.connection.is_abandoned |= self.executor.connection.is_abandoned;
         original.session.written_version = self.executor.session.written_version;
         // WAIT must cover the shards in which the substitute has written.
         original.session.has_moved = true;

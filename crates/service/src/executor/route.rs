@@ -140,12 +140,12 @@ impl Executor {
     #[inline]
     pub(crate) fn begin_pipeline(&mut self) {
         self.session.pipeline_writes = PipelineWrites::None;
-        self.earlier_writes = self.writes();
+        self.request.earlier_writes = self.writes();
     }
 
     /// Whether a shard has written for an earlier command of this RESP pipeline.
     pub(super) fn follows_write(&self) -> bool {
-        let ((earlier_end, earlier_count), (end, count)) = (self.earlier_writes, self.writes());
+        let ((earlier_end, earlier_count), (end, count)) = (self.request.earlier_writes, self.writes());
         self.origin == Origin::Resp && (earlier_end < end || earlier_count < count)
     }
 
@@ -162,7 +162,7 @@ impl Executor {
     /// All replies in the buffer have passed their gates. So they do not depend on the leader of shard 0.
     pub(in crate::executor) fn mark_settled(&mut self) {
         self.begin_turn();
-        self.is_settled = self.session.caching.is_none() && !self.has_pushes;
+        self.request.is_settled = self.session.caching.is_none() && !self.request.has_pushes;
     }
 
     /// Whether commands wait for [`Executor::run_pipelined`].
@@ -312,7 +312,7 @@ impl Dispatcher<'_> {
         if matches!(self.executor.session.reply_mode, ReplyMode::On) {
             self.executor.out.extend_from_slice(reply);
         }
-        self.executor.has_reached_level = true;
+        self.executor.command.has_reached_level = true;
         self.executor.refresh_clock(moment);
         Flow::Done
     }
@@ -420,7 +420,8 @@ impl Dispatcher<'_> {
                 } else {
                     self.call_with(shard, resolved, last_ids.replace(args).skip(1))
                 };
-                call.waited_ms = blocked_at.map_or(0, |at| self.executor.waited_ms + at.elapsed().as_millis() as u64);
+                call.waited_ms =
+                    blocked_at.map_or(0, |at| self.executor.command.waited_ms + at.elapsed().as_millis() as u64);
                 call.first_message = first_message;
                 call.is_repeatable |= is_numbered;
                 call.takes_parts = call.is_of_guest && self.executor.session.is_replied_to();
@@ -434,7 +435,9 @@ impl Dispatcher<'_> {
                 Attempt::Replied(reply) => return Ok(Some(reply)),
                 Attempt::Strayed => return Box::pin(self.run_strayed(resolved, args)).await.map(Some),
                 // The shard has not failed.
-                Attempt::Again if std::mem::take(&mut self.was_revoked) && !self.executor.is_abandoned => continue,
+                Attempt::Again if std::mem::take(&mut self.was_revoked) && !self.executor.connection.is_abandoned => {
+                    continue;
+                }
                 Attempt::Again => {}
             }
             if blocked_at.is_none() && shard == 0 {

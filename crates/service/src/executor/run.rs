@@ -97,7 +97,7 @@ impl Executor {
         moment: &mut Moment,
     ) -> Progress {
         let Ok(resolved) = resolved else { return Progress::NotBegun };
-        if self.is_abandoned || self.must_catch_up(resolved.spec) {
+        if self.connection.is_abandoned || self.must_catch_up(resolved.spec) {
             return Progress::NotBegun;
         }
         self.locate_leader();
@@ -236,11 +236,11 @@ impl Executor {
                         if self.is_resident() || self.follows_stream(resolved, &waiter) =>
                     {
                         let ranges = request_of(&waiter);
-                        self.waited_ms += (env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000).max(1);
+                        self.command.waited_ms += (env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000).max(1);
                         self.refresh_clock(moment);
                         let ended =
                             self.finish_boxed(Progress::NotBegun, ranges.args(&[]), resolved, moment, transport).await;
-                        self.waited_ms = 0;
+                        self.command.waited_ms = 0;
                         return ended;
                     }
                     (Err(End::NotLeader), None, Ok(resolved))
@@ -265,7 +265,7 @@ impl Executor {
                     let verdict = Verdict::of_reply(reply);
                     let finished =
                         Finished { resolved, args: &args, client, reply, apart_bytes: 0, verdict, waits: false };
-                    self.server.statistics.finish_waiting(self.ran_ns, &finished);
+                    self.server.statistics.finish_waiting(self.command.ran_ns, &finished);
                 }
                 self.refresh_clock(moment);
 
@@ -307,7 +307,7 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<(usize, Position, Flow), End> {
-        let throttled = self.throttled.take();
+        let throttled = self.command.throttled.take();
         if self.has_pipelined() {
             self.run_pipelined(transport).await?;
             self.refresh_clock(moment);
@@ -339,7 +339,7 @@ impl Executor {
             return Err(End::HandBack);
         }
         if let Ok(resolved) = resolved
-            && !self.is_abandoned
+            && !self.connection.is_abandoned
             && self.session.has_first_node
             && let Some(ran) = self.try_on_first_node(resolved, args, moment, transport).await?
         {
@@ -350,7 +350,7 @@ impl Executor {
             Box::pin(self.catch_up_on_messages()).await;
         }
         let refused = loop {
-            if self.is_abandoned {
+            if self.connection.is_abandoned {
                 break None;
             }
             self.locate_leader();
@@ -386,7 +386,7 @@ impl Executor {
             }
         };
         self.note_wait(since_ns, transport).await;
-        let refused = refused.or_else(|| self.is_abandoned.then(|| self.abandonment_error()));
+        let refused = refused.or_else(|| self.connection.is_abandoned.then(|| self.abandonment_error()));
         self.recheck_memory(moment);
         self.session.begin_reply();
         let (mut start, revealed) = (self.out.len(), self.session.revealed);
@@ -398,7 +398,7 @@ impl Executor {
                 },
                 Some(error) => {
                     // NOREPLICAS must not replace this error, because it says that the command has run.
-                    self.has_reached_level = true;
+                    self.command.has_reached_level = true;
                     let error = self.session.turn_away(resolved.spec, error);
                     self.refuse(args, error.reply())
                 }
@@ -412,10 +412,10 @@ impl Executor {
     #[cold]
     pub(crate) fn take_feed(&mut self) {
         let revealed = self.client.feed.take_into(&mut self.out);
-        self.is_settled = false;
+        self.request.is_settled = false;
         self.session.revealed = self.session.revealed.max(revealed);
         // Pushes have limits of their own.
-        (self.has_pushes, self.scratch.memory.has_output_limit) = (true, false);
+        (self.request.has_pushes, self.scratch.memory.has_output_limit) = (true, false);
     }
 
     /// As [`Executor::take_feed`], but in front of the replies from `start` on.
@@ -500,7 +500,7 @@ impl Executor {
         if resolved.spec.scope != Scope::Queued {
             self.show(*resolved, args);
         }
-        let (db, begun) = (self.session.db, self.timer);
+        let (db, begun) = (self.session.db, self.command.timer);
         let (start, ran) = self.run_once(*resolved, *args, HashedKeys::default(), moment);
         let is_queued = matches!(ran, Ran::Queued);
         let flow = self.record_completion(ran, start, resolved, args)?;
@@ -515,7 +515,7 @@ impl Executor {
     fn record_key_usage(&self, resolved: &Resolved, args: &Args<'_>, db: DbId, begun: Timer, start: usize) {
         let reply_bytes = self.out.len() - start + self.scratch.apart.bytes();
         let net_bytes = (args.iter().map(<[u8]>::len).sum::<usize>() + reply_bytes) as u64;
-        record_keys(&self.server, resolved, args, db, Cost { run_ns: begun.until(self.timer), net_bytes });
+        record_keys(&self.server, resolved, args, db, Cost { run_ns: begun.until(self.command.timer), net_bytes });
     }
 
     /// Continues where [`Executor::try_run`] stopped: waits, and runs the command again, until it has finished.
@@ -544,8 +544,8 @@ impl Executor {
                     self.finish_slices(begun, start, moment, transport).await?
                 }
                 Ran::Retry(Retry::LockAll, _) => None,
-                Ran::Retry(Retry::Yielded, _) if self.admission.is_revoked(&self.server, &self.client) => {
-                    if self.admission.ends_with_kill && self.client.was_aborted() {
+                Ran::Retry(Retry::Yielded, _) if self.connection.admission.is_revoked(&self.server, &self.client) => {
+                    if self.connection.admission.ends_with_kill && self.client.was_aborted() {
                         return Err(End::Killed);
                     }
                     drop(pass.take());
@@ -557,8 +557,8 @@ impl Executor {
                     None
                 }
                 Ran::Retry(Retry::Yielded, _) => {
-                    self.lock_wait += LONG_WAIT_AFTER;
-                    self.note_wait_of(self.lock_wait, transport).await;
+                    self.request.lock_wait += LONG_WAIT_AFTER;
+                    self.note_wait_of(self.request.lock_wait, transport).await;
                     *moment = self.moment();
                     None
                 }
@@ -642,8 +642,8 @@ impl Executor {
             };
             if may_drop {
                 self.note_wait(held_since.unwrap_or(begun_ns), transport).await;
-                if self.is_abandoned {
-                    self.has_reached_level = true;
+                if self.connection.is_abandoned {
+                    self.command.has_reached_level = true;
                     let error = self.session.turn_away(resolved.spec, self.abandonment_error());
                     return Ok(self.fail(&error));
                 }
@@ -662,7 +662,7 @@ impl Executor {
                 let mut rerun = || self.run_unless_abandoned(*resolved, *args, moment, may_drop, transport);
                 ran = if has_yielded { run_aside(rerun) } else { rerun() };
             }
-            let begun = self.timer;
+            let begun = self.command.timer;
             match self.record_completion(ran, *start, resolved, args) {
                 Ok(flow) => {
                     if self.is_watched() {
@@ -692,9 +692,9 @@ impl Executor {
         let (flow, revealed, verdict) = match ran {
             Ran::Done { flow: Flow::Begun(_), .. } | Ran::Retry(..) => return Err(ran),
             Ran::Done { flow, revealed, wrote, verdict } => {
-                self.has_written = wrote;
+                self.command.has_written = wrote;
                 if wrote && revealed < self.session.written {
-                    self.written_first = self.written_first.max(self.session.written);
+                    self.request.written_first = self.request.written_first.max(self.session.written);
                 }
                 if self.is_resident() {
                     self.remember_run(LocalRun { resolved, args, flow: &flow, start, revealed, wrote });
@@ -717,11 +717,11 @@ impl Executor {
             let waits = matches!(flow, Flow::Await(Await::Keys(_)));
             let apart_bytes = self.scratch.apart.bytes();
             let finished = Finished { resolved, args, client, reply, apart_bytes, verdict, waits };
-            let ended = server.statistics.finish(self.timer, &finished);
+            let ended = server.statistics.finish(self.command.timer, &finished);
             if waits {
-                self.ran_ns = self.timer.until(ended);
+                self.command.ran_ns = self.command.timer.until(ended);
             }
-            self.timer = ended;
+            self.command.timer = ended;
             server.statistics.count_lookups(lookups);
         }
         if !self.scratch.garbage.is_empty() {
@@ -755,9 +755,9 @@ impl Executor {
             {
                 self.session.revealed = self.session.revealed.max(revealed);
                 // A reply that has partly left cannot be replaced.
-                self.redo.abandon();
+                self.request.redo.abandon();
                 transport.send_part(self).await?;
-                self.redo.abandon();
+                self.request.redo.abandon();
                 if self.out.is_empty() {
                     begun.note_sent();
                     (*start, held_bytes_max) = (0, held_bytes_max.min(SENT_REPLY_BYTES));
@@ -768,7 +768,7 @@ impl Executor {
                 return Err(End::Killed);
             }
             *moment = self.moment();
-            self.timer = self.timer.without(stopped, self.server.statistics.timer());
+            self.command.timer = self.command.timer.without(stopped, self.server.statistics.timer());
             let repaired_count = self.server.node.repaired_count();
             match self.with_engine(|engine, _, out, scratch| begun.next_slice(engine, moment, out, scratch)) {
                 Slice::More => self.check_output_limit()?,
@@ -819,7 +819,7 @@ impl Executor {
         moment: &Moment,
     ) -> (usize, Ran) {
         self.client.begin_command(resolved.number());
-        self.is_settled = false;
+        self.request.is_settled = false;
         let start = self.out.len();
         let ran = self.with_engine(|engine, session, out, scratch| {
             run::run_hashed(engine, resolved, session, args, hashed, moment, out, scratch)
@@ -830,8 +830,12 @@ impl Executor {
     #[inline]
     fn with_engine<R>(&mut self, work: impl FnOnce(Engine<'_>, &mut Session, &mut Vec<u8>, &mut Scratch) -> R) -> R {
         let server = &*self.server;
-        let observer =
-            NestedObserver { server, client: &self.client, timer: Cell::new(self.timer), admission: self.admission };
+        let observer = NestedObserver {
+            server,
+            client: &self.client,
+            timer: Cell::new(self.command.timer),
+            admission: self.connection.admission,
+        };
         work(server.engine(&observer), &mut self.session, &mut self.out, &mut self.scratch)
     }
 

@@ -18,7 +18,7 @@ const UNBLOCKED_BY_STOP: &str = "UNBLOCKED the node is stopping";
 impl Executor {
     /// Gives an error to every command that has not begun.
     pub(crate) fn refuse_further_commands(&mut self) {
-        self.is_abandoned = true;
+        self.connection.is_abandoned = true;
     }
 
     /// Whether nothing of the present pipeline has run, and all its replies so far say so.

@@ -23,7 +23,7 @@ impl Executor {
         let (result, written) = self.unless_killed(transport, task).await?.map_err(|_| End::Killed)?;
         self.session.written = self.session.written.max(written);
         self.session.revealed = self.session.revealed.max(written);
-        self.redo.abandon();
+        self.request.redo.abandon();
         client.wait_in_command(env::monotonic_ns());
         match result {
             Ok(status) => Reply::new(&mut self.out, self.session.protocol).simple(status),

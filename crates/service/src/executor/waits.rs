@@ -5,8 +5,7 @@
 //! Invariants: once a connection stops waiting for keys, no queue contains it. A connection waits only on a node where
 //! what it waits for can happen: in a cluster, on the leader.
 
-use super::Executor;
-use super::Origin;
+use super::{DuringPause, Executor, Origin};
 use crate::Server;
 use crate::catalog::Caller;
 use crate::forwarding::client::ForwardedClient;
@@ -177,14 +176,17 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<Option<engine::Error>, End> {
-        self.admission.pause_count = self.server.clients.pause_count();
-        if self.server.clients.is_pausing() && !self.ignores_pause && !resolved.spec.flags.has(Flags::UNPAUSED) {
+        self.connection.admission.pause_count = self.server.clients.pause_count();
+        if self.server.clients.is_pausing()
+            && self.connection.during_pause != DuringPause::Runs
+            && !resolved.spec.flags.has(Flags::UNPAUSED)
+        {
             let (scripts, keyspace) = (self.server.scripts(), &self.server.node.keyspace);
             let is_held = match resolved.spec.scope {
                 Scope::Script => engine::flags_of(scripts, keyspace, resolved.spec, args).is_held(),
                 _ => self.session.flags_of(resolved.spec).is_held(),
             };
-            if !self.fails_during_pause {
+            if self.connection.during_pause == DuringPause::Waits {
                 if let Err(end) = self.wait_for_unpause(is_held, transport).await {
                     return self.refusal_after(end).map(Some);
                 }
@@ -199,7 +201,7 @@ impl Executor {
     /// Reads the clock again, after a command has waited.
     pub(super) fn refresh_clock(&mut self, moment: &mut Moment) {
         *moment = self.moment();
-        self.timer = self.server.statistics.timer();
+        self.command.timer = self.server.statistics.timer();
     }
 
     /// Returns once this node leads its cluster and can run the command (`None`), or the reply that sends the client to
@@ -233,7 +235,7 @@ impl Executor {
             };
         self.note_wait(since_ns, transport).await;
         match self.redirect(resolved, args) {
-            _ if self.is_abandoned => Ok(Some(self.abandonment_error())),
+            _ if self.connection.is_abandoned => Ok(Some(self.abandonment_error())),
             _ if leader == cluster.me() => Ok(None),
             // A request of another protocol has the whole transaction in it.
             _ if self.session.transaction.is_some() && self.origin == Origin::Resp => Err(End::Killed),
@@ -406,7 +408,7 @@ impl Executor {
 
     /// What is left of the timeout of a blocking command; 0 is forever.
     fn remaining_ms(&self, timeout_ms: u64) -> u64 {
-        timeout_ms.saturating_sub(self.waited_ms).max(timeout_ms.min(1))
+        timeout_ms.saturating_sub(self.command.waited_ms).max(timeout_ms.min(1))
     }
 
     /// Whether another node leads this shard. For a call it is enough that this node does not, because the caller retries.
@@ -437,8 +439,8 @@ impl Executor {
         };
         let written = self.session.written;
         // The flush may outlast this node's leadership, and a waiter may be served meanwhile.
-        let epoch = if self.is_resident() { server.leader_epoch().last_led() } else { self.epoch };
-        let begun_ns = env::monotonic_ns().saturating_sub(self.waited_ms.saturating_mul(1_000_000));
+        let epoch = if self.is_resident() { server.leader_epoch().last_led() } else { self.request.epoch };
+        let begun_ns = env::monotonic_ns().saturating_sub(self.command.waited_ms.saturating_mul(1_000_000));
         transport.flush(self).await?;
         match what {
             // Only the leader of this shard knows which members have a write.
@@ -642,7 +644,7 @@ impl Executor {
                 self.session.revealed = self.session.revealed.max(revealed);
                 self.session.written = self.session.written.max(written);
                 if revealed < written {
-                    self.written_first = self.written_first.max(written);
+                    self.request.written_first = self.request.written_first.max(written);
                 }
             }
             (None, Unblock::Timeout) => Reply::new(&mut self.out, self.session.protocol).null_array(),

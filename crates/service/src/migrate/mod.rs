@@ -18,7 +18,7 @@ pub mod translate;
 
 use self::target::{Target, Verdict};
 use crate::Server;
-use crate::executor::{CallError, Executor};
+use crate::executor::{CallError, DuringPause, Executor};
 use base::DbId;
 use engine::host::Clients;
 use engine::migration::Migration;
@@ -174,7 +174,7 @@ impl Mover<'_> {
     }
 
     fn pause_if(&mut self, pauses: bool) {
-        self.source.ignores_pause = pauses;
+        self.source.connection.during_pause = if pauses { DuringPause::Runs } else { DuringPause::Waits };
         self.pause = pauses.then(|| {
             self.source.server.clients.set_debug_pause(true);
             PauseGuard(Arc::clone(&self.source.server))

@@ -127,7 +127,7 @@ async fn write(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> 
     }
     executor.client.count_out(buffers.bytes);
     executor.out.clear();
-    if std::mem::take(&mut executor.has_pushes) {
+    if std::mem::take(&mut executor.request.has_pushes) {
         executor.client.feed.written();
         executor.scratch.memory.has_output_limit = true;
     }

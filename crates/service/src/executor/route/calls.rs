@@ -79,7 +79,11 @@ impl Retries {
 
     /// The error for a shard for which no more attempts are made.
     pub(super) fn exhausted(&self, executor: &Executor, shard: u32) -> Option<Error> {
-        if executor.is_abandoned { Some(executor.abandonment_error()) } else { self.timed_out(executor, shard) }
+        if executor.connection.is_abandoned {
+            Some(executor.abandonment_error())
+        } else {
+            self.timed_out(executor, shard)
+        }
     }
 
     /// The error for a shard that has had no leader for too long.
@@ -210,7 +214,7 @@ impl Dispatcher<'_> {
         call.is_exact = session.is_exact;
         call.is_secure = session.is_secure;
         call.debugs = session.debugs.is_some() && self.executor.is_resident();
-        call.ignores_memory_limit = self.executor.ignores_memory_limit;
+        call.ignores_memory_limit = self.executor.connection.ignores_memory_limit;
         call.ignores_quota = session.ignores_database_quota;
         call.is_of_guest = call.shard == 0 && self.executor.is_guest();
         call.is_tracked = session.caching.is_some();
@@ -218,7 +222,7 @@ impl Dispatcher<'_> {
         call.reads_anywhere = session.needs(flags) == Needs::AnyNode
             && !call.is_tracked
             && !call.is_of_guest
-            && self.executor.waited_ms == 0;
+            && self.executor.command.waited_ms == 0;
         call.is_repeatable = only_reads(flags);
         call.may_block = flags.has(Flags::BLOCKING);
         // A reply is in the answer and in the output. Other protocols translate it, too.
@@ -299,7 +303,7 @@ impl Dispatcher<'_> {
         let _copies = self.count_copies(calls);
         let sent = self.begin_write(calls)?;
         let is_revoked = || sent.as_ref().is_some_and(SentWrite::is_revoked);
-        let mut called = if may_block && (self.executor.is_abandoned || is_revoked()) {
+        let mut called = if may_block && (self.executor.connection.is_abandoned || is_revoked()) {
             vec![Err(Failure::NotSent); calls.len()]
         } else if may_block {
             let cancel = watch::Sender::new(false);
@@ -374,7 +378,7 @@ impl Dispatcher<'_> {
 
     /// Whether earlier replies must pass the gate of shard 0 before a call, in the epoch in which they were made.
     fn has_unsettled_replies(&self) -> bool {
-        !self.executor.is_settled && (!self.executor.out.is_empty() || self.executor.origin != Origin::Resp)
+        !self.executor.request.is_settled && (!self.executor.out.is_empty() || self.executor.origin != Origin::Resp)
     }
 
     fn note_result(&mut self, call: &Call, called: &Called) -> Result<(), End> {

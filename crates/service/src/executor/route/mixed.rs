@@ -135,7 +135,7 @@ impl Dispatcher<'_> {
         let reply = if is_committed { self.merge_replies(transaction, &reply)? } else { reply };
         if let Some((first, last)) = lent.zip(self.executor.session.lent_subscriptions.take()) {
             self.end_other_subscriptions(&last.current).await?;
-            self.executor.is_settled = false;
+            self.executor.request.is_settled = false;
             let is_undone = |kind, name: &[u8]| {
                 first.counted.contains(kind, name)
                     && !first.current.contains(kind, name)
@@ -178,7 +178,7 @@ impl Dispatcher<'_> {
         let exec = Resolved::of(engine::table(), "exec");
         let ran = executor.try_run(&exec, &crate::executor::calls::ranges_of(&[b"EXEC"]).args(&[]), &executor.moment());
         // The earlier replies have passed their gate, and this one reveals no data.
-        executor.redo.clear();
+        executor.request.redo.clear();
         if matches!(ran.map_err(|_| End::Io)?, engine::Flow::Close) {
             executor.client.drain();
         }

@@ -134,7 +134,7 @@ impl Dispatcher<'_> {
     /// Adds a command to the pipeline, if it may wait there.
     pub(super) fn try_order(&mut self, resolved: &Resolved, args: &Args<'_>) -> bool {
         let session = &self.executor.session;
-        let is_plain = self.executor.collects
+        let is_plain = self.executor.request.collects
             && self.executor.mode.calls_main()
             && session.is_authenticated
             && !session.only_listens()
@@ -181,7 +181,7 @@ impl Dispatcher<'_> {
         let was_open = self.executor.is_in_transaction();
         if !self.executor.session.is_replied_to()
             || self.executor.server.clients.is_pausing()
-            || !self.executor.redo.is_clean()
+            || !self.executor.request.redo.is_clean()
         {
             return false;
         }

@@ -20,7 +20,7 @@ impl Executor {
         session.is_secure = self.session.is_secure;
         let mut executor = Executor::with(server, client, session, self.origin);
         executor.set_calls_leader(true);
-        executor.is_abandoned = self.is_abandoned;
+        executor.connection.is_abandoned = self.connection.is_abandoned;
         executor.set_resident(self.is_resident());
         Some(executor)
     }

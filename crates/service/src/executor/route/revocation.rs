@@ -10,7 +10,7 @@
 //! Invariant: no write is sent while this node's pause holds it back, or after its client was killed.
 
 use super::Dispatcher;
-use crate::executor::{Executor, Transport};
+use crate::executor::{DuringPause, Executor, Transport};
 use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
 use clients::sent_writes::SentWrite;
@@ -34,7 +34,7 @@ impl Executor {
     pub(super) fn obeys_pause(&self) -> bool {
         let is_left_to_leader =
             self.uses_whole_database() && (self.mode.calls_main() || !self.server.shards().is_sharded());
-        !is_left_to_leader && !self.ignores_pause
+        !is_left_to_leader && self.connection.during_pause != DuringPause::Runs
     }
 
     /// Whether a command may pause or kill clients.

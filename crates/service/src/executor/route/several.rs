@@ -119,7 +119,7 @@ impl Dispatcher<'_> {
         }
         if let Some((_, error)) = missing.first().filter(|_| !is_optional || values.is_empty()) {
             let others: Vec<String> = missing[1..].iter().map(|(shard, _)| shard.to_string()).collect();
-            let others = if others.is_empty() || self.executor.is_abandoned {
+            let others = if others.is_empty() || self.executor.connection.is_abandoned {
                 String::new()
             } else {
                 format!(". Nor have shards {}", others.join(", "))

@@ -76,7 +76,7 @@ impl Executor {
 
     /// Has the present leader list this client as it is now. If that fails, calls work without it.
     pub(crate) async fn update_listing(&mut self) {
-        let is_wanted = self.is_listed && self.uses_whole_database() && self.session.is_authenticated;
+        let is_wanted = self.connection.is_listed && self.uses_whole_database() && self.session.is_authenticated;
         let leader = self.server.leader().filter(|leader| is_wanted && Some(*leader) != self.server.member());
         let is_current = |listing: &Listing| {
             Some(listing.node) == leader && !listing.is_outdated && Arc::ptr_eq(&listing.user, &self.session.user)
@@ -139,7 +139,7 @@ impl Dispatcher<'_> {
     #[inline]
     pub(super) fn reads_here(&self, resolved: &Resolved, args: &Args<'_>) -> bool {
         self.executor.session.needs(resolved.spec.flags) == Needs::AnyNode
-            && self.executor.waited_ms == 0
+            && self.executor.command.waited_ms == 0
             && self.executor.session.caching.is_none()
             && self.executor.session.debugs.is_none()
             && self.executor.session.transaction.is_none()
@@ -156,7 +156,7 @@ impl Dispatcher<'_> {
             && self.executor.session.transaction.is_none()
             && !self.executor.watches_remotely()
             && (self.executor.session.redirects || has_cluster_mode(&self.executor.server.settings))
-            && self.executor.waited_ms == 0
+            && self.executor.command.waited_ms == 0
             && !(self.executor.is_guest()
                 && self.executor.listing().map(|listing| listing.node) == self.executor.server.leader())
     }
