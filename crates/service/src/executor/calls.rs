@@ -182,7 +182,7 @@ impl Executor {
             }
         }
         if self.has_pipelined() {
-            Box::pin(self.dispatcher(transport).run_ordered(bytes_max)).await?;
+            Box::pin(self.dispatcher(transport).run_pipeline(bytes_max)).await?;
         } else if !self.request.redo.entries.is_empty() {
             self.settle_request(transport).await?;
         }

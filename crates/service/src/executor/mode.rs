@@ -129,7 +129,7 @@ impl Executor {
     pub(super) fn locate_leader(&mut self) {
         let (Mode::Calling(leader) | Mode::Resident(leader)) = &mut self.mode else { return };
         // No command overtakes the collected ones, even if this node leads by now.
-        let has_collected = || self.routing.as_ref().is_some_and(|routing| routing.has_collected_for_main());
+        let has_collected = || self.routing.as_ref().is_some_and(|routing| routing.pipeline.waits_for_main());
         let calls = (self.server.must_forward() || has_collected()) && !self.session.monitors;
         *leader = if calls { Leader::OtherNode } else { Leader::ThisNode };
     }

@@ -15,9 +15,8 @@
 //! | `route/calls.rs` | makes calls, and repeats those that were refused |
 //! | `route/revocation.rs` | cancels those that write, for CLIENT PAUSE and CLIENT KILL |
 //! | `route/replies.rs` | takes their replies apart |
-//! | `route/pipeline.rs` | sends the commands of a pipeline together |
+//! | `route/pipeline/` | sends the commands of a pipeline together |
 //! | `route/whole.rs` | what a client of a whole database needs of the leader of shard 0 |
-//! | `route/ordered.rs` | its pipelines, which keep their order |
 //! | `route/mixed.rs` | its transactions that also act on the connection |
 //! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
@@ -64,7 +63,6 @@ use wire::reply::Reply;
 mod hustdb;
 mod messages;
 mod mixed;
-mod ordered;
 mod pipeline;
 mod replies;
 mod requests;
@@ -76,15 +74,14 @@ mod transaction;
 mod whole;
 
 pub(super) use self::calls::NO_SHARD;
-pub(super) use self::ordered::shares_call;
+pub(super) use self::pipeline::shares_call;
 pub(super) use self::replies::reply_bytes;
 pub(super) use self::scripts::accept_scripts;
 
 /// What an executor keeps between routed commands.
 #[derive(Default)]
 pub(super) struct Routing {
-    pipeline: Pipeline,
-    ordered: ordered::Ordered,
+    pub(super) pipeline: Pipeline,
     listing: Option<whole::Listing>,
     /// Keeps the target of CLIENT TRACKING REDIRECT known until the command has run.
     redirect_target: Option<std::sync::Arc<dyn engine::messages::channels::Receiver>>,
@@ -98,14 +95,6 @@ pub(super) struct Routing {
     is_uncertain: bool,
     /// See [`Executor::limit_to_shard`].
     pub(super) limit: Option<keyspace::Share>,
-}
-
-impl Routing {
-    /// Whether commands or replies wait for a call to shard 0.
-    #[inline]
-    pub(super) fn has_collected_for_main(&self) -> bool {
-        !self.ordered.is_empty()
-    }
 }
 
 /// Routes the commands of one connection. An executor creates it for a command or a pipeline that may not be for its own replica.
@@ -129,11 +118,7 @@ impl Executor {
 
     /// Runs the collected commands, and appends their replies.
     pub(crate) fn run_pipelined<'f>(&'f mut self, transport: &'f mut dyn Transport) -> BoxFuture<'f, Result<(), End>> {
-        if self.has_ordered() {
-            Box::pin(async move { self.dispatcher(transport).run_ordered(usize::MAX).await })
-        } else {
-            Box::pin(async move { self.dispatcher(transport).run_by_shard().await })
-        }
+        Box::pin(async move { self.dispatcher(transport).run_pipeline(usize::MAX).await })
     }
 
     /// Notes that the following commands are not in one pipeline with the earlier ones.
@@ -168,13 +153,7 @@ impl Executor {
     /// Whether commands wait for [`Executor::run_pipelined`].
     #[inline]
     pub(crate) fn has_pipelined(&self) -> bool {
-        self.routing.as_ref().is_some_and(|routing| !routing.pipeline.is_empty() || !routing.ordered.is_empty())
-    }
-
-    /// Whether commands or replies wait for [`Dispatcher::run_ordered`].
-    #[inline]
-    fn has_ordered(&self) -> bool {
-        self.routing.as_ref().is_some_and(|routing| !routing.ordered.is_empty())
+        self.routing.as_ref().is_some_and(|routing| !routing.pipeline.is_empty())
     }
 }
 
@@ -216,12 +195,7 @@ impl Dispatcher<'_> {
                 || resolved.spec.route.dispatch == Dispatch::WrittenShards)
                 .then_some(Progress::NotBegun);
         }
-        let is_collected = if self.executor.uses_whole_database() {
-            self.try_order(resolved, args)
-        } else {
-            self.try_pipeline(resolved, args)
-        };
-        Some(if is_collected { Progress::Finished } else { Progress::NotBegun })
+        Some(if self.try_collect(resolved, args) { Progress::Finished } else { Progress::NotBegun })
     }
 
     /// Runs a command that is not only for shard 0, and appends its reply. Returns `None` if it is only for shard 0 after all.
@@ -426,7 +400,7 @@ impl Dispatcher<'_> {
                 call.is_repeatable |= is_numbered;
                 call.takes_parts = call.is_of_guest && self.executor.session.is_replied_to();
                 call.is_quick =
-                    self.executor.is_resident() && shares_call(resolved) && ordered::is_quick(resolved.spec);
+                    self.executor.is_resident() && shares_call(resolved) && pipeline::is_quick(resolved.spec);
                 self.attempt(&call, resolved.spec.flags).await?
             } else {
                 Attempt::Again

@@ -144,7 +144,7 @@ impl Dispatcher<'_> {
             && self.executor.session.debugs.is_none()
             && self.executor.session.transaction.is_none()
             && !self.executor.is_guest()
-            && !self.executor.has_ordered()
+            && !self.executor.routing.as_ref().is_some_and(|routing| routing.pipeline.waits_for_main())
             && self.executor.server.is_readable()
             && self.is_for_main(|| Footprint::of(resolved, args, self.executor.session.db))
     }

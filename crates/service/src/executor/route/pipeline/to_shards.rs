@@ -1,84 +1,31 @@
-//! Collects the commands of a RESP pipeline, and sends each shard its part in one call. So they share one commit.
+//! Sends each shard its part of a pipeline, in rounds of one call for each shard.
 //!
 //! Invariant: commands are sent again only after all calls of the last round have been answered. A shard runs a prefix of its
 //! call, so commands for one slot stay in order even while that slot moves. No command overtakes a script that may use its key
 //! without declaring it.
 
-use super::Dispatcher;
-use super::calls::{Called, Retries, UNCERTAIN, only_reads};
-use crate::executor::Origin;
+use super::{Item, Pipeline, Straying, is_quick};
+use crate::executor::route::Dispatcher;
+use crate::executor::route::calls::{Called, Retries, UNCERTAIN, only_reads};
 use crate::socket::End;
 use base::{DbId, Reader};
 use bytes::Bytes;
-use engine::footprint::{Footprint, Kinds};
+use engine::Scope;
 use engine::receipts::leaves_receipt;
-use engine::route::Dispatch;
-use engine::run::Resolved;
-use engine::{Flags, Scope, Spec};
 use routing::call::{Call, Failure, Outcome};
 use sharding::ShardMap;
-use std::ops::Range;
-use wire::args::{Args, Ranges};
+use wire::args::Ranges;
 
-/// Most bytes of commands that wait together.
-const COMMANDS_BYTES_MAX: usize = 256 << 10;
 /// Once replies have this many bytes, they are sent before the next round.
 const FLUSH_BYTES: usize = 256 << 10;
 /// While this many bytes of replies wait for an earlier one, only the shard of that one is asked.
 const EARLY_BYTES_MAX: usize = 4 << 20;
-
-/// Commands that have no reply yet.
-#[derive(Default)]
-pub(super) struct Pipeline {
-    commands: Vec<u8>,
-    items: Vec<Item>,
-}
-
-impl Pipeline {
-    #[inline]
-    pub(super) fn is_empty(&self) -> bool {
-        self.items.is_empty()
-    }
-}
-
-struct Item {
-    resolved: Resolved,
-    footprint: Footprint,
-    bytes: Range<usize>,
-    reply: Option<Bytes>,
-    straying: Straying,
-    /// Its reply has exceeded a share of this node's memory, so no other shard is called together with it.
-    is_large: bool,
-}
-
-/// Whether a script uses keys outside its slot.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Straying {
-    /// It is a script, for which that has not mattered yet.
-    Unknown,
-    No,
-    Possible,
-    /// Its shard has found that it does.
-    Found,
-}
 
 impl Item {
     /// Reads its arguments into `ranges`, and returns the bytes to which they refer.
     fn read<'c>(&self, commands: &'c [u8], ranges: &mut Ranges) -> &'c [u8] {
         Call::read_command(&mut Reader::new(&commands[self.bytes.clone()]), ranges).expect("it was written here")
     }
-}
-
-/// Whether a command may be in one call with others.
-fn may_share_call(spec: &Spec) -> bool {
-    matches!(spec.scope, Scope::Keys | Scope::Script)
-        && !spec.flags.has(Flags::BLOCKING)
-        && !matches!(spec.route.dispatch, Dispatch::Alone | Dispatch::Watch)
-}
-
-/// Whether a command uses only keys of the selected database, and one shard has them all.
-fn is_for_one_shard(footprint: &Footprint, db: DbId, kinds: Kinds) -> bool {
-    footprint.slots.is_some() && footprint.dbs == 1 << db.0 && footprint.conflict(kinds).is_none()
 }
 
 /// The shards to call next, each with the indexes of its commands. Empty if the first command is no longer for one shard.
@@ -133,58 +80,11 @@ fn store_replies(items: &mut [Item], part: &[usize], called: Called) -> bool {
 }
 
 impl Dispatcher<'_> {
-    /// Adds a command to the pipeline, if it is for one shard other than 0 and depends on nothing else.
-    pub(super) fn try_pipeline(&mut self, resolved: &Resolved, args: &Args<'_>) -> bool {
-        let (session, spec) = (&self.executor.session, resolved.spec);
-        let is_plain = self.executor.origin == Origin::Resp
-            && session.is_authenticated
-            && session.transaction.is_none()
-            && session.is_replied_to()
-            && session.caching.is_none()
-            && session.debugs.is_none()
-            && session.subscription_count == 0
-            && !session.monitors
-            && may_share_call(spec)
-            && !self.executor.has_ordered()
-            && !self.executor.server.clients.is_pausing()
-            && !self.executor.watches_remotely();
-        if !is_plain || (session.user.is_limited() && !engine::acl::may_run(session, *resolved, args)) {
-            return false;
-        }
-        let (footprint, shards) = (Footprint::of(resolved, args, session.db), self.executor.server.shards());
-        if !is_for_one_shard(&footprint, session.db, shards.kinds()) {
-            return false;
-        }
-        if self.redirects_to_slots() && self.moved(shards.map().shard_of(&footprint, session.db), &footprint).is_some()
-        {
-            return false;
-        }
-        let Pipeline { commands, items } = &mut self.executor.routing.get_or_insert_default().pipeline;
-        if COMMANDS_BYTES_MAX < commands.len() + args.within_bytes() {
-            return false;
-        }
-        let start = commands.len();
-        Call::put_command(commands, resolved.row.spec.name, args.iter().skip(1));
-        let straying = if spec.scope == Scope::Script { Straying::Unknown } else { Straying::No };
-        items.push(Item {
-            resolved: *resolved,
-            footprint,
-            bytes: start..commands.len(),
-            reply: None,
-            straying,
-            is_large: false,
-        });
-        self.executor.client.begin_command(resolved.number());
-        true
-    }
-
-    /// Runs the collected commands, and appends their replies.
-    pub(super) async fn run_by_shard(&mut self) -> Result<(), End> {
-        let Pipeline { commands, mut items } =
-            std::mem::take(&mut self.executor.routing.get_or_insert_default().pipeline);
+    /// Runs the items, and appends their replies.
+    pub(super) async fn send_to_shards(&mut self, Pipeline { commands, items, .. }: &mut Pipeline) -> Result<(), End> {
         let (mut retries, mut done) = (Retries::new(self.executor), 0);
         while done < items.len() {
-            let is_known = self.run_round(&commands, &mut items[done..], &mut retries).await?;
+            let is_known = self.run_round(commands, &mut items[done..], &mut retries).await?;
             let now_ns = env::monotonic_ns();
             while let Some(reply) = items.get_mut(done).and_then(|item| item.reply.take()) {
                 self.executor.out.extend_from_slice(&reply);
@@ -204,8 +104,10 @@ impl Dispatcher<'_> {
 
     /// Marks the scripts that later commands must not overtake.
     fn find_straying(&self, commands: &[u8], items: &mut [Item]) {
+        let is_undecided =
+            |item: &&mut Item| item.resolved.spec.scope == Scope::Script && item.straying == Straying::Unknown;
         let mut ranges = Ranges::new();
-        for item in items.iter_mut().rev().skip(1).filter(|item| item.straying == Straying::Unknown) {
+        for item in items.iter_mut().rev().skip(1).filter(is_undecided) {
             let command = item.read(commands, &mut ranges);
             let may_stray =
                 self.lets_scripts_stray() && self.may_use_undeclared_keys(&item.resolved, &ranges.args(command));
@@ -241,7 +143,7 @@ impl Dispatcher<'_> {
             for item in part.iter().map(|index| &items[*index]) {
                 call.reads_anywhere &=
                     self.executor.session.needs(item.resolved.spec.flags) == keyspace::Needs::AnyNode;
-                call.is_quick &= super::ordered::is_quick(item.resolved.spec);
+                call.is_quick &= is_quick(item.resolved.spec);
                 call.may_stray |= item.resolved.spec.scope == Scope::Script && self.lets_scripts_stray();
                 call.leaves_receipts |= leaves_receipt(item.resolved.spec);
                 call.is_repeatable &= only_reads(item.resolved.spec.flags);
@@ -280,8 +182,9 @@ impl Dispatcher<'_> {
 
     fn fail_items(&self, items: &mut [Item], part: Vec<usize>, error: &engine::Error) {
         for index in part {
-            let name = crate::executor::calls::ranges_of(&[items[index].resolved.row.spec.name.as_bytes()]);
-            items[index].reply.get_or_insert_with(|| self.error_reply(&name.args(&[]), error).into());
+            if items[index].reply.is_none() {
+                items[index].reply = Some(self.refusal_of(&items[index], error).into());
+            }
         }
     }
 }
@@ -290,13 +193,15 @@ impl Dispatcher<'_> {
 mod tests {
     use super::*;
     use routing::call::Answer;
-    use routing::fixtures::{Command, DETACHED, SPREAD, map};
+    use routing::fixtures::{Command, SPREAD, map};
 
     fn items_of(lines: &[&str]) -> Vec<Item> {
         let item = |command: Command| Item {
             resolved: command.resolved(),
             footprint: command.footprint(SPREAD),
             bytes: 0..0,
+            command_count: 1,
+            held_end: 0,
             reply: None,
             straying: Straying::No,
             is_large: false,
@@ -307,23 +212,6 @@ mod tests {
     /// An answer whose replies have one byte each.
     fn answer(outcome: Outcome, replies: &str) -> (u64, Answer) {
         (1, Answer { outcome, ends: (1..=replies.len()).collect(), replies: replies.into(), ..Answer::default() })
-    }
-
-    #[test]
-    fn only_commands_that_do_not_wait_and_are_for_one_shard_are_collected() {
-        let is_collected = |line, db| {
-            let command = Command::new(line);
-            may_share_call(command.resolved().spec) && is_for_one_shard(&command.footprint(db), db, map().kinds())
-        };
-        for line in ["SET a 1", "MGET {a}1 {a}2", "EVAL return 1 a"] {
-            assert!(is_collected(line, SPREAD), "{line}");
-        }
-        assert!(is_collected("MGET a b", DETACHED) && !is_collected("MGET a b", SPREAD));
-        for line in
-            ["BLPOP a 0", "WATCH a", "MIGRATE host 1 a 0 1", "MOVE a 1", "DBSIZE", "EVAL return 0", "HUSTDB GET a"]
-        {
-            assert!(!is_collected(line, DETACHED), "{line}");
-        }
     }
 
     #[test]
