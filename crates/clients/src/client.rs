@@ -5,9 +5,9 @@
 //!
 //! Invariant: closing a connection wakes its task, which sees it at its next poll.
 
-mod guest;
 mod pushes;
 pub(crate) mod registry;
+mod remote;
 pub(crate) mod slots;
 pub(crate) mod stop;
 
@@ -165,7 +165,7 @@ pub struct Client {
     /// It stays open when this node stops leading.
     outlives_leader: AtomicBool,
     /// Set if it stands for a connection of another node.
-    guest: OnceLock<Mutex<guest::GuestState>>,
+    remote: OnceLock<Mutex<remote::RemoteState>>,
     /// The member to which the client is connected, if that is not this one.
     first_node: OnceLock<MemberId>,
     /// The bytes that it had received and sent when its node began to stop.
@@ -258,7 +258,7 @@ impl Client {
             is_forwarded: AtomicBool::new(false),
             shard: AtomicU32::new(0),
             outlives_leader: AtomicBool::new(false),
-            guest: OnceLock::new(),
+            remote: OnceLock::new(),
             first_node: OnceLock::new(),
             bytes_before_stop: OnceLock::new(),
             stopping_since_ns: AtomicU64::new(0),

@@ -17,9 +17,9 @@ use net::rpc::{self, Kind, Responder};
 use net::stream::Stream;
 use placement::NodeId;
 use routing::call::{Answer, Call};
-use routing::guest::Profile;
+use routing::remote_client::Profile;
 use service::executor::{Arrived, Link, run_batch};
-use service::shards::guests::Listing;
+use service::shards::remote_clients::Listing;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
@@ -164,7 +164,7 @@ pub(crate) fn answer(
             | Kind::TicketedCall
             | Kind::Cancel
             | Kind::Unwatch
-            | Kind::Guest
+            | Kind::ListClient
             | Kind::Meter
             | Kind::NextPart => Err(io::ErrorKind::InvalidData.into()),
         }
@@ -183,7 +183,7 @@ async fn serve_requests(coordinator: &Arc<Coordinator>, stream: Stream, node: Op
         batches: BTreeMap::new(),
         running: HashMap::new(),
         running_count_max: 0,
-        guests: HashMap::new(),
+        remote_clients: HashMap::new(),
     };
     let ended = rpc::serve(stream, &mut requests).await;
     watches.lock().retain(|_, watched| watched.link != link.number);
@@ -193,7 +193,7 @@ async fn serve_requests(coordinator: &Arc<Coordinator>, stream: Stream, node: Op
     ended
 }
 
-/// The state of a connection with requests. Dropping it cancels its calls, and removes its guests.
+/// The state of a connection with requests. Dropping it cancels its calls, and removes its remote clients.
 struct Requests<'c> {
     coordinator: &'c Arc<Coordinator>,
     link: Link,
@@ -203,7 +203,7 @@ struct Requests<'c> {
     running: HashMap<u64, oneshot::Sender<()>>,
     /// With more senders, those of the calls that have ended are removed.
     running_count_max: usize,
-    guests: HashMap<u64, Listing>,
+    remote_clients: HashMap<u64, Listing>,
 }
 
 impl Requests<'_> {
@@ -242,20 +242,20 @@ impl rpc::Handler for Requests<'_> {
         let id = responder.id;
         match kind {
             Kind::Call | Kind::TicketedCall => self.take_call(body, kind == Kind::TicketedCall, responder),
-            Kind::Cancel => drop((self.running.remove(&id), self.guests.remove(&id))),
+            Kind::Cancel => drop((self.running.remove(&id), self.remote_clients.remove(&id))),
             Kind::Unwatch => drop(server.shards().watches.lock().remove(&id)),
-            Kind::Guest => {
+            Kind::ListClient => {
                 let Ok((profile, session)) = Profile::decode(&body, server.host().users()) else {
                     return responder.send(Vec::new());
                 };
-                let listing = server.shards().guests.list(&server.clients, &profile, session, responder);
-                self.guests.extend(listing.map(|listing| (id, listing)));
+                let listing = server.shards().remote_clients.list(&server.clients, &profile, session, responder);
+                self.remote_clients.extend(listing.map(|listing| (id, listing)));
             }
             Kind::Meter => {
-                responder.send(server.shards().guests.meter(server.host().users(), &body).unwrap_or_default());
+                responder.send(server.shards().remote_clients.meter(server.host().users(), &body).unwrap_or_default());
             }
             Kind::NextPart => {
-                server.shards().guests.request_part(body.try_into().map_or(0, u64::from_le_bytes), responder);
+                server.shards().remote_clients.request_part(body.try_into().map_or(0, u64::from_le_bytes), responder);
             }
             _ => {
                 let coordinator = Arc::clone(self.coordinator);

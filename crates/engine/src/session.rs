@@ -142,8 +142,8 @@ pub struct Session {
     pub hops: u8,
     /// The client connected to another node, which runs its [commands about a node](crate::placement).
     pub has_first_node: bool,
-    /// What goes along while the connection is lent to the leader, or returns from there.
-    pub loan: Option<Arc<[u8]>>,
+    /// What goes along while the connection is handed off to the leader, or returns from there.
+    pub handoff: Option<Arc<[u8]>>,
     /// MONITOR: the connection is shown the commands of all clients.
     pub monitors: bool,
     /// Number of channels and patterns it has subscribed to.
@@ -180,7 +180,7 @@ pub struct Session {
     pub credit: Option<Arc<Credit>>,
     /// Set by the S3 API, which evaluates bucket policies itself.
     pub s3_request: Option<Box<S3Request>>,
-    /// `address:port` of the client. Use [`Session::client_ip`], because a guest has none here.
+    /// `address:port` of the client. Use [`Session::client_ip`], because a remote client has none here.
     pub address: Option<Arc<str>>,
     /// Whether the client has connected to a TLS port.
     pub is_secure: bool,
@@ -243,7 +243,7 @@ impl Session {
             level: Level::default(),
             hops: 0,
             has_first_node: false,
-            loan: None,
+            handoff: None,
             monitors: false,
             subscription_count: 0,
             lent_subscriptions: None,

@@ -71,8 +71,8 @@ crate::tags! {
         Health = 40,
         /// Ends the wait of a client of that node (`unblock`).
         Unblock = 41,
-        /// Lists a client on the leader until it is canceled (`guests`). It is answered if the client must be closed.
-        Guest = 42,
+        /// Lists a client on the leader until it is canceled (`remote_clients`). It is answered if the client must be closed.
+        ListClient = 42,
         /// Asks for the next part of a large reply to such a client.
         NextPart = 43,
         /// Counts a request of such a client towards the quotas of its user.

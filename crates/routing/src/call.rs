@@ -40,7 +40,7 @@ const HAS_MESSAGES: u64 = 1 << 22;
 
 /// The flags of the fields with these names. Only nodes with the feature `failover` set them.
 const IS_QUICK: u64 = 1 << 9;
-const IS_OF_GUEST: u64 = 1 << 10;
+const IS_LISTED: u64 = 1 << 10;
 const TAKES_PARTS: u64 = 1 << 11;
 const JOINS_TRANSACTIONS: u64 = 1 << 12;
 const DEBUGS: u64 = 1 << 27;
@@ -160,7 +160,7 @@ pub struct Call {
     /// It neither blocks nor has a script, so it may run in a batch with other calls.
     pub is_quick: bool,
     /// The leader has been asked to list its client.
-    pub is_of_guest: bool,
+    pub is_listed: bool,
     /// The caller understands [`Outcome::Continues`].
     pub takes_parts: bool,
     /// The replies from each MULTI to its EXEC count as one.
@@ -318,7 +318,7 @@ impl Call {
             (WANTS_TERM, self.wants_term),
             (IGNORES_QUOTA, self.ignores_quota),
             (IS_QUICK, self.is_quick),
-            (IS_OF_GUEST, self.is_of_guest),
+            (IS_LISTED, self.is_listed),
             (TAKES_PARTS, self.takes_parts),
             (JOINS_TRANSACTIONS, self.joins_transactions),
             (DEBUGS, self.debugs),
@@ -417,7 +417,7 @@ impl Call {
             waited_ms,
             first_message,
             is_quick: flags & IS_QUICK != 0,
-            is_of_guest: flags & IS_OF_GUEST != 0,
+            is_listed: flags & IS_LISTED != 0,
             takes_parts: flags & TAKES_PARTS != 0,
             joins_transactions: flags & JOINS_TRANSACTIONS != 0,
             debugs: flags & DEBUGS != 0,

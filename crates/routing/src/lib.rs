@@ -13,7 +13,7 @@
 //! | `written.rs` | the shards that WAIT covers |
 //! | `call.rs` | the commands that one node has another run, and their answer |
 //! | `large.rs` | a large command in a call, which is not copied |
-//! | `guest.rs` | what the leader lists about a client of another node |
+//! | `remote_client.rs` | what the leader lists about a client of another node |
 //! | `step.rs` | what a call carries for a transaction over several shards |
 //! | `ticket.rs` | what a call carries so that a lost answer can be recovered |
 //! | `fixtures.rs` | a map and commands for tests |
@@ -25,12 +25,12 @@ pub mod cursor;
 pub mod division;
 #[doc(hidden)]
 pub mod fixtures;
-pub mod guest;
 pub mod large;
 pub mod merge;
 pub mod plan;
 pub mod probes;
 pub mod remote;
+pub mod remote_client;
 pub mod site;
 pub mod step;
 mod stream_limits;

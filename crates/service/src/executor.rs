@@ -166,7 +166,7 @@ impl Executor {
                 admission: observe::Admission { pause_count: server.clients.pause_count(), ends_with_kill: is_resp },
                 has_unreported_modes: false,
                 is_listed: is_resp,
-                guest: None,
+                remote: None,
                 is_abandoned: false,
             },
             request: PerRequest { collects: is_resp, ..PerRequest::new(server.node.leader_epoch()) },

@@ -75,7 +75,7 @@ pub trait Router: Send + Sync {
 
     /// Has `node` list a client of this node, and closes the client if that node kills it. The returned task ends with the
     /// listing, and aborting it ends the listing. A change of leader ends it, too, but not while `in_use` is locked.
-    fn list_guest(
+    fn list_client(
         &self,
         node: NodeId,
         client: u64,

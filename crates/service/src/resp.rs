@@ -14,7 +14,7 @@
 //! | `resp/input.rs`, `resp/output.rs` | receives bytes, sends replies |
 //! | `resp/login.rs` | admits a connection beyond `maxclients` |
 //! | `resp/forward.rs` | forwards the connection to the leader, or hands it back |
-//! | `resp/loan.rs` | what goes along if the connection has state |
+//! | `resp/handoff.rs` | what goes along if the connection has state |
 //! | `resp/stop.rs` | ends the connection after a pipeline, when the node stops |
 //! | `resp/debugger.rs` | connects the client to the script debugger |
 //!
@@ -25,8 +25,8 @@
 mod batch;
 mod debugger;
 mod forward;
+mod handoff;
 mod input;
-mod loan;
 mod login;
 mod output;
 mod stop;
@@ -130,7 +130,8 @@ pub(crate) async fn serve(Accepted { server, port, mut socket, forwarded, .. }: 
 
 impl Connection {
     async fn serve(mut self) {
-        if self.accept_loan().is_err() || (self.executor.client.is_provisional() && !Box::pin(self.claim_slot()).await)
+        if self.accept_handoff().is_err()
+            || (self.executor.client.is_provisional() && !Box::pin(self.claim_slot()).await)
         {
             return self.link.0.close().await;
         }

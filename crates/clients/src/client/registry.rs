@@ -288,7 +288,7 @@ impl ClientRegistry {
 
     /// The connection with this number, unless it is closing.
     pub fn receiver(&self, id: u64) -> Option<Arc<dyn Receiver>> {
-        self.find(id).filter(|client| !client.is_guest()).map(|client| client as Arc<dyn Receiver>)
+        self.find(id).filter(|client| !client.is_remote()).map(|client| client as Arc<dyn Receiver>)
     }
 
     /// Figures about all connections.
@@ -336,7 +336,7 @@ impl ClientRegistry {
         let is_exempt = |client: &Client| {
             client.is_own.load(Ordering::Relaxed)
                 || client.is_forwarded.load(Ordering::Acquire)
-                || client.is_guest()
+                || client.is_remote()
                 || client.held.load(Ordering::Relaxed) != 0
         };
         let waits = |client: &Client| !client.is(Waiting::Not) || receives_pushes(client) || is_exempt(client);
@@ -353,7 +353,7 @@ impl ClientRegistry {
             let mut connected = self.connected.lock();
             connected.is_stopping = true;
             // Their own nodes continue to serve them.
-            connected.clients.retain(|_, client| !client.is_guest());
+            connected.clients.retain(|_, client| !client.is_remote());
             for client in connected.clients.values() {
                 let is_relayed = client.first_node.get().is_some() && client.is_forwarded.load(Ordering::Acquire);
                 if is_relayed || client.is_own.load(Ordering::Relaxed) {
@@ -401,8 +401,9 @@ impl ClientRegistry {
         const POLL_INTERVAL: Duration = Duration::from_millis(2);
         let begun = tokio::time::Instant::now();
         loop {
-            let is_awaited =
-                |client: &&Arc<Client>| !client.is_own.load(Ordering::Relaxed) && !client.is_guest() && selects(client);
+            let is_awaited = |client: &&Arc<Client>| {
+                !client.is_own.load(Ordering::Relaxed) && !client.is_remote() && selects(client)
+            };
             let open: Vec<Arc<Client>> = self.connected.lock().clients.values().filter(is_awaited).cloned().collect();
             urge(&open);
             if open.is_empty() || time_max <= begun.elapsed() {
@@ -472,7 +473,7 @@ impl ClientRegistry {
     }
 
     fn view_of(&self, client: &Client, now_ns: u64) -> ClientView {
-        let subscriptions = client.guest_subscriptions().unwrap_or_else(|| self.channels.counts(client.id));
+        let subscriptions = client.remote_subscriptions().unwrap_or_else(|| self.channels.counts(client.id));
         client.view(now_ns, subscriptions, self.tracking.view(client.id))
     }
 

@@ -24,7 +24,7 @@
 //! | `requests` | CLUSTER DETACH and CLUSTER SPREAD |
 //! | `notifications` | bucket notifications keep their database in shard 0 |
 //! | `brokers`, `to_shard` | find the leader of a database for AMQP and gearman, and forward their connections to it |
-//! | `guests` | has the leader of shard 0 list the clients of this node |
+//! | `remote_clients` | has the leader of shard 0 list the clients of this node |
 //! | `client_nodes` | checks that the nodes answer whose clients wait on this one |
 //! | `messages`, `events` | relay messages and invalidations to the subscribers |
 //! | `relays` | links the relay of an AMQP connection to that leader |
@@ -50,12 +50,12 @@ pub mod cut;
 mod damage;
 pub(crate) mod events;
 mod figures;
-mod guests;
 pub(crate) mod messages;
 mod notifications;
 pub(crate) mod pins;
 pub(crate) mod protocols;
 mod relays;
+mod remote_clients;
 pub(crate) mod replica;
 pub(crate) mod reports;
 pub mod requests;

@@ -59,14 +59,14 @@ impl Router for ShardManager {
         })
     }
 
-    fn list_guest(
+    fn list_client(
         &self,
         node: NodeId,
         client: u64,
         profile: Vec<u8>,
         in_use: Arc<tokio::sync::Mutex<()>>,
     ) -> BoxFuture<'_, Option<AbortHandle>> {
-        Box::pin(ShardManager::list_guest(self, node, client, profile, in_use))
+        Box::pin(ShardManager::list_client(self, node, client, profile, in_use))
     }
 
     fn meter(&self, usage: Vec<u8>) -> BoxFuture<'_, Option<Vec<u8>>> {

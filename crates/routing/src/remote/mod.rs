@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `format.rs` | what the steps `Lock` and `Compute` carry |
 //! | `runs.rs` | what the client's node keeps between the runs, and when a key is copied after all |
-//! | `relay.rs` | answers the commands of one run from their results |
+//! | `speculation.rs` | answers the commands of one run from their results |
 //! | `parts.rs` | replaces a command on several keys with commands on one key each |
 //! | `shard.rs` | copies a key, or runs its commands |
 //! | `versions.rs` | refuses work that reveals the version of an uncommitted write |
@@ -22,13 +22,13 @@
 
 mod format;
 mod parts;
-mod relay;
 mod runs;
 mod shard;
+mod speculation;
 mod versions;
 
 pub use format::{Fetch, Fetched, KeyRequest, Rerun};
-pub use relay::Relay;
 pub use runs::Runs;
 pub use shard::serve_fetch;
+pub use speculation::Speculation;
 pub use versions::Provisional;

@@ -2,7 +2,7 @@
 //!
 //! The rules are those that apply between shards: [`crate::division`] and [`crate::probes`].
 
-use super::relay::conclude;
+use super::speculation::conclude;
 use crate::division::Division;
 use crate::probes::{Findings, Single, choose, join, probes_of};
 use engine::route::Dispatch;

@@ -88,15 +88,16 @@ struct Callee<'c> {
 impl<'c> Callee<'c> {
     fn new(server: Arc<Server>, call: &Call, link: Link, caller: Caller<'c>) -> Callee<'c> {
         assert!(server.shard() == call.shard, "a call runs in the shard that it names");
-        let guest = if call.is_of_guest && link.number != 0 { server.shards().guests.find(call.client) } else { None };
-        let client = match &guest {
-            Some(guest) => Arc::clone(&guest.client),
+        let remote =
+            if call.is_listed && link.number != 0 { server.shards().remote_clients.find(call.client) } else { None };
+        let client = match &remote {
+            Some(remote) => Arc::clone(&remote.client),
             None => server.clients.unregistered_at(call.client, &call.address),
         };
         let session = Session::new(call.client, server.host().users());
         let mut executor = Executor::with(server, client, session, Origin::Call);
-        executor.connection.admission.ends_with_kill = guest.as_ref().is_some_and(|guest| guest.is_resp);
-        executor.connection.guest = guest;
+        executor.connection.admission.ends_with_kill = remote.as_ref().is_some_and(|remote| remote.is_resp);
+        executor.connection.remote = remote;
         Callee { executor, caller, link, ranges: Ranges::new() }
     }
 
@@ -106,8 +107,8 @@ impl<'c> Callee<'c> {
         let (session, users) = (&mut executor.session, executor.server.host().users());
         session.db = call.db;
         let Some(user) = find_user(users, &call.user) else { return false };
-        match &executor.connection.guest {
-            Some(guest) if guest.is_resp && call.takes_parts => {
+        match &executor.connection.remote {
+            Some(remote) if remote.is_resp && call.takes_parts => {
                 session.takes_string_slices = true;
                 executor.scratch.memory = ReplyMemory::new(executor.client.memory().reservation(), 0);
             }
@@ -118,7 +119,7 @@ impl<'c> Callee<'c> {
                 session.address = (call.shard == 0).then(|| call.address.as_str().into());
             }
         }
-        let is_sent_whole = self.link.number != 0 && !(call.takes_parts && executor.connection.guest.is_some());
+        let is_sent_whole = self.link.number != 0 && !(call.takes_parts && executor.connection.remote.is_some());
         executor.scratch.memory.receiver_bytes_max =
             call.reply_bytes_max.filter(|_| is_sent_whole || call.step.is_some());
         session.user = user;
@@ -157,7 +158,7 @@ impl<'c> Callee<'c> {
         };
         // It has arrived, so it cannot be refused. But this node's own clients must leave room for it.
         let _request_memory =
-            (self.executor.connection.guest.is_some() && budget::UNCOUNTED_BYTES_MAX < commands.len()).then(|| {
+            (self.executor.connection.remote.is_some() && budget::UNCOUNTED_BYTES_MAX < commands.len()).then(|| {
                 let mut memory = self.executor.client.memory().reservation();
                 memory.force(commands.len());
                 memory
@@ -222,7 +223,7 @@ impl<'c> Callee<'c> {
         let mut moment = executor.moment();
         let mut has_read_ahead = false;
         let mut previous: Option<Resolved> = None;
-        let takes_parts = call.takes_parts && executor.connection.guest.is_some();
+        let takes_parts = call.takes_parts && executor.connection.remote.is_some();
         let mut large = call.large.as_deref();
         loop {
             let (args, resolved) = if !reader.is_empty() {
@@ -263,7 +264,7 @@ impl<'c> Callee<'c> {
                 }
                 match executor.finish_boxed(progress, args, &resolved, &mut moment, caller).await {
                     Ok(None) => {}
-                    Ok(Some(_)) if executor.connection.guest.is_some() => {
+                    Ok(Some(_)) if executor.connection.remote.is_some() => {
                         caller.ends.push(executor.out.len());
                         return Outcome::Closes;
                     }
@@ -334,7 +335,7 @@ impl Executor {
         REPLIES_BYTES_MAX <= self.out.len()
             || self.scratch.apart.bytes() != 0
             || (self.server.clients.is_pausing()
-                && self.connection.guest.is_some()
+                && self.connection.remote.is_some()
                 && !self.out.is_empty()
                 && may_write)
             || (may_write && self.session.receipts.as_deref().is_some_and(Receipts::is_crowded))

@@ -42,31 +42,31 @@ impl Executor {
             || self.server.clients.receives_pushes(&self.client)
     }
 
-    /// Whether the connection is only lent to this node, and must return for a command that needs what its first node has kept.
+    /// Whether the connection is only handed off to this node, and must return for a command that needs what its first node has kept.
     /// Otherwise it gives EXEC the watched keys.
-    pub(super) fn exceeds_loan(&mut self, resolved: &Resolved) -> bool {
+    pub(super) fn must_hand_back(&mut self, resolved: &Resolved) -> bool {
         let transaction = self.session.transaction.as_deref().filter(|transaction| transaction.is_open());
-        let Mode::Handoff(loan) = &mut self.mode else { return false };
+        let Mode::Handoff(handoff) = &mut self.mode else { return false };
         let spec = resolved.spec;
-        loan.must_return = match transaction {
+        handoff.must_return = match transaction {
             Some(transaction) if spec.scope == Scope::Queued => {
                 let has_local = transaction.commands().any(|(queued, _)| runs_here(&queued));
-                !transaction.is_aborted() && (has_local || loan.only_receives)
+                !transaction.is_aborted() && (has_local || handoff.only_receives)
             }
             Some(_) => spec.flags.has(Flags::UNQUEUED) && spec.group != Group::Transactions,
             // SYNC needs the connection itself.
             None => {
                 let is_local = runs_here(resolved) && !spec.flags.has(Flags::NO_MULTI);
-                is_local || loan.only_receives || spec.group == Group::Transactions
+                is_local || handoff.only_receives || spec.group == Group::Transactions
             }
         };
         if spec.scope == Scope::Queued
-            && !loan.must_return
-            && let Some((token, transaction)) = loan.watch.take().zip(self.session.transaction.as_mut())
+            && !handoff.must_return
+            && let Some((token, transaction)) = handoff.watch.take().zip(self.session.transaction.as_mut())
         {
             transaction.adopt_watches(self.server.take_watched(token, self.request.epoch));
         }
-        loan.must_return
+        handoff.must_return
     }
 
     /// Keeps the credentials with which a request has logged in, until [`Executor::log_out`]. If the client has a first node,

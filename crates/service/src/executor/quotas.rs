@@ -1,6 +1,6 @@
 //! Applies the quotas of users ([`engine::quotas::users`]) to connections.
 //!
-//! A client counts on its own node. A RESP client of a whole database also counts on the leader, as its guest. An HTTP
+//! A client counts on its own node. A RESP client of a whole database also counts on the leader, as its remote client. An HTTP
 //! request for a whole database counts there instead, unless no leader answers.
 
 use super::resolve::resolve_request;
@@ -109,15 +109,15 @@ impl Executor {
     #[inline(never)]
     pub(super) fn throttles(&mut self, spec: &Spec) -> bool {
         let session = &mut self.session;
-        let guest = self.connection.guest.as_ref().filter(|guest| guest.is_resp);
-        if (self.origin != Origin::Resp && guest.is_none())
+        let remote = self.connection.remote.as_ref().filter(|remote| remote.is_resp);
+        if (self.origin != Origin::Resp && remote.is_none())
             || !session.is_authenticated
             || spec.flags.has(Flags::NO_AUTH)
         {
             return false;
         }
-        let connected = match guest {
-            Some(guest) => guest.slot.lock().take(&session.user),
+        let connected = match remote {
+            Some(remote) => remote.slot.lock().take(&session.user),
             None => session.slot.take(&session.user),
         };
         let throttled = match connected {

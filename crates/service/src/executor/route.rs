@@ -398,7 +398,7 @@ impl Dispatcher<'_> {
                     blocked_at.map_or(0, |at| self.executor.command.waited_ms + at.elapsed().as_millis() as u64);
                 call.first_message = first_message;
                 call.is_repeatable |= is_numbered;
-                call.takes_parts = call.is_of_guest && self.executor.session.is_replied_to();
+                call.takes_parts = call.is_listed && self.executor.session.is_replied_to();
                 call.is_quick =
                     self.executor.is_resident() && shares_call(resolved) && pipeline::is_quick(resolved.spec);
                 self.attempt(&call, resolved.spec.flags).await?
@@ -471,7 +471,7 @@ impl Dispatcher<'_> {
             && self.executor.session.db == DbId(0)
             && self.executor.session.hops == 0
             && !self.executor.session.has_selected
-            && !self.executor.is_guest()
+            && !self.executor.is_listed_by_leader()
             && readiness::has_cluster_mode(&self.executor.server.settings)
     }
 

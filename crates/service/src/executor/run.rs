@@ -334,7 +334,7 @@ impl Executor {
             None => {}
         }
         if let Ok(resolved) = resolved
-            && self.exceeds_loan(resolved)
+            && self.must_hand_back(resolved)
         {
             return Err(End::HandBack);
         }

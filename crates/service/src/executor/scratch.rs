@@ -12,7 +12,7 @@ use engine::runner::{Mode, Runner, Work};
 use engine::transaction::Transaction;
 use engine::{Call, Error, Flow};
 use keyspace::{CATALOG_PARTITION, Keyspace, Share, Shortage};
-use routing::remote::{Provisional, Relay, Rerun};
+use routing::remote::{Provisional, Rerun, Speculation};
 use routing::step::{Changes, Receipt, read_strings};
 use sharding::transactions::Status;
 use std::cell::Cell;
@@ -22,10 +22,10 @@ use wire::args::Ranges;
 /// A script sees a missing key as absent, and might then never end. It runs on for so many ticks, to find further ones.
 const BLIND_TICKS_MAX: u32 = 5;
 
-/// Relays the commands on keys that were not copied.
+/// Answers the commands on keys that were not copied.
 struct KeyObserver<'k> {
     inner: NestedObserver<'k>,
-    relay: Relay<'k>,
+    speculation: Speculation<'k>,
     /// The commands that have run before the first guess, and how many of them an earlier run has shown.
     ran_count: Cell<u64>,
     shown_count: u64,
@@ -42,17 +42,17 @@ impl KeyObserver<'_> {
 
 impl Observer for KeyObserver<'_> {
     fn discards_script(&self) -> bool {
-        self.blind_ticks.update(|ticks| ticks + u32::from(self.relay.has_guessed()));
+        self.blind_ticks.update(|ticks| ticks + u32::from(self.speculation.has_guessed()));
         self.is_deposed.update(|was_deposed| was_deposed || self.inner.server.must_forward());
         self.has_stopped()
     }
 
     fn relay(&self, call: &mut Call<'_>, resolved: Resolved) -> Option<Result<Flow, Error>> {
-        self.relay.run(call, resolved)
+        self.speculation.run(call, resolved)
     }
 
     fn ran(&self, inner: &Inner<'_>) {
-        if self.relay.has_guessed() {
+        if self.speculation.has_guessed() {
             return;
         }
         if self.ran_count.replace(self.ran_count.get() + 1) < self.shown_count {
@@ -84,7 +84,7 @@ pub(super) fn compute(
     }
     let observer = KeyObserver {
         inner: NestedObserver::new(server, &executor.client),
-        relay: Relay::new(copied, &rerun),
+        speculation: Speculation::new(copied, &rerun),
         ran_count: Cell::new(0),
         shown_count,
         blind_ticks: Cell::new(0),
@@ -112,7 +112,7 @@ pub(super) fn compute(
     call.tx.adopt_usage(&server.node.keyspace);
     check_commands(call, queued)?;
     let ran = runner.run_all(queued, true, Some(ends)).inspect_err(|_| ends.clear());
-    if observer.relay.has_guessed() {
+    if observer.speculation.has_guessed() {
         runner.call.abort();
     }
     runner.call.end_undo();
@@ -122,13 +122,13 @@ pub(super) fn compute(
     }
     let (effects, notices) = runner.call.tx.take_changes();
     // An error counts only if it does not come from a key that seemed to be absent.
-    if observer.relay.has_guessed() {
-        let (number, payload) = (observer.ran_count.get(), observer.relay.encode_fetch());
+    if observer.speculation.has_guessed() {
+        let (number, payload) = (observer.ran_count.get(), observer.speculation.encode_fetch());
         return Ok(Receipt { number, payload, ..Receipt::new(Status::Pending) });
     }
     ran?;
     drop(runner);
-    if let Err(error) = observer.relay.provisional.ensure_contained(&executor.out[replies_start..]) {
+    if let Err(error) = observer.speculation.provisional.ensure_contained(&executor.out[replies_start..]) {
         executor.out.truncate(replies_start);
         ends.clear();
         return Err(error.into());

@@ -12,7 +12,7 @@
 use super::observe::Admission;
 use super::quotas::Throttled;
 use super::redo::RedoList;
-use crate::shards::guests::Guest;
+use crate::shards::remote_clients::RemoteClient;
 use clients::statistics::Timer;
 use journal::Position;
 use node::cluster::LeaderEpoch;
@@ -39,7 +39,7 @@ pub(crate) struct PerConnection {
     /// The leader of shard 0 lists this client while it calls there.
     pub(super) is_listed: bool,
     /// The client of a call, if this node lists it.
-    pub(super) guest: Option<Arc<Guest>>,
+    pub(super) remote: Option<Arc<RemoteClient>>,
     /// The client has closed its connection during a long wait. No further command runs.
     pub(super) is_abandoned: bool,
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! hops:u8 speaks:u8 flags:u8 db:u8 protocol:u8 replies:u8 (bytes:u32 content)*6: address, user, name, library, its version, input
 //! ```
-//! On a connection with frames, `id:u64 flags:u8 bytes:u32 local_address [count:u32 (bytes:u32 shard_channel)*] [bytes:u32 loan]` follows.
+//! On a connection with frames, `id:u64 flags:u8 bytes:u32 local_address [count:u32 (bytes:u32 shard_channel)*] [bytes:u32 handoff]` follows.
 //! Numbers are big-endian.
 //!
 //! Only the user's name is sent, so a forwarded client has the permissions that the receiving node gives to that user.
@@ -55,7 +55,7 @@ const HAS_CHANNELS: u8 = 1 << 2;
 const DEBUGS_APART: u8 = 1 << 3;
 const DEBUGS_SYNC: u8 = 1 << 4;
 /// It needs the feature `failover`, too.
-const HAS_LOAN: u8 = 1 << 5;
+const HAS_HANDOFF: u8 = 1 << 5;
 /// The client uses TLS. Releases without the feature `user-policies` ignore this bit.
 const IS_SECURE: u8 = 1 << 6;
 
@@ -173,7 +173,7 @@ struct FramedFields {
     is_secure: bool,
     debugs: Option<DebugMode>,
     shard_channels: Vec<Arc<[u8]>>,
-    loan: Option<Arc<[u8]>>,
+    handoff: Option<Arc<[u8]>>,
     local_address: Vec<u8>,
 }
 
@@ -211,7 +211,7 @@ impl ForwardedClient {
                 is_secure: session.is_secure,
                 debugs: session.debugs.filter(|_| server.has_failover()),
                 shard_channels: session.suspended_channels.clone(),
-                loan: session.loan.clone(),
+                handoff: session.handoff.clone(),
                 local_address: client.local_address().as_bytes().to_vec(),
             },
             node: session.client_node.clone(),
@@ -253,7 +253,7 @@ impl ForwardedClient {
             (HAS_CHANNELS, !channels.is_empty()),
             (DEBUGS_APART, self.framed.debugs == Some(DebugMode::Apart)),
             (DEBUGS_SYNC, self.framed.debugs == Some(DebugMode::Sync)),
-            (HAS_LOAN, self.framed.loan.is_some()),
+            (HAS_HANDOFF, self.framed.handoff.is_some()),
             (IS_SECURE, self.framed.is_secure),
         ];
         out.push(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum());
@@ -264,8 +264,8 @@ impl ForwardedClient {
                 put_part(&mut out, channel);
             }
         }
-        if let Some(loan) = &self.framed.loan {
-            put_part(&mut out, loan);
+        if let Some(handoff) = &self.framed.handoff {
+            put_part(&mut out, handoff);
         }
         out
     }
@@ -309,12 +309,12 @@ impl ForwardedClient {
                 shard_channels.push(read_part(stream).await?.into());
             }
         }
-        let loan = if flags & HAS_LOAN != 0 { Some(read_part(stream).await?.into()) } else { None };
+        let handoff = if flags & HAS_HANDOFF != 0 { Some(read_part(stream).await?.into()) } else { None };
         let modes = [(DEBUGS_APART, DebugMode::Apart), (DEBUGS_SYNC, DebugMode::Sync)];
         let debugs = modes.into_iter().find(|(flag, _)| flags & flag != 0).map(|(_, mode)| mode);
         let is_secure = flags & IS_SECURE != 0;
         client.framed =
-            FramedFields { id, redirects, follows_slots, is_secure, debugs, shard_channels, loan, local_address };
+            FramedFields { id, redirects, follows_slots, is_secure, debugs, shard_channels, handoff, local_address };
         Ok((client, port))
     }
 
@@ -381,7 +381,7 @@ impl ForwardedClient {
         // Earlier writes of this client are committed before this position.
         session.written = server.node.cluster.as_ref().map_or(session.written, node::cluster::Cluster::committed_end);
         session.has_moved = true;
-        session.loan.clone_from(&self.framed.loan);
+        session.handoff.clone_from(&self.framed.handoff);
         session.reply_mode = self.replies;
         session.debugs = self.framed.debugs;
         self.apply_modes(session);

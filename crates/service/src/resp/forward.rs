@@ -1,7 +1,7 @@
 //! Forwards a RESP connection to the node that leads the cluster, or hands it back to its first node.
 
 use super::batch::Batch;
-use super::loan::loan_of;
+use super::handoff::handoff_of;
 use super::{Connection, output};
 use crate::executor::{Executor, NO_LEADER};
 use crate::forwarding::{ForwardResult, forward};
@@ -27,8 +27,8 @@ impl Connection {
 
     /// Lets another node serve the client, from the command at `done` on. Returns true if this node must continue itself.
     pub(super) async fn forward(&mut self, batch: &mut Batch) -> bool {
-        let (stays, returned) = (self.executor.is_resident(), self.return_loan());
-        let is_lent = stays && self.executor.has_local_state();
+        let (stays, returned) = (self.executor.is_resident(), self.return_handoff());
+        let is_handoff = stays && self.executor.has_local_state();
         if stays {
             self.executor.end_listing();
         } else {
@@ -44,12 +44,12 @@ impl Connection {
         // A transaction stays here until the leader has ended it.
         let kept_bytes = self.executor.session.transaction.as_ref().map_or(0, |transaction| transaction.needed_bytes());
         self.input_memory.force(kept_bytes.min(self.input_memory.bytes()));
-        self.executor.session.loan = returned.or_else(|| is_lent.then(|| loan_of(&self.executor)));
+        self.executor.session.handoff = returned.or_else(|| is_handoff.then(|| handoff_of(&self.executor)));
         let result = forward(&mut self.executor, &mut self.link.0, Port::Resp, &mut self.input).await;
-        let returned = self.executor.session.loan.take();
+        let returned = self.executor.session.handoff.take();
         match result {
-            ForwardResult::HandedBack if is_lent => {
-                if self.end_loan(returned.as_deref()).is_err() {
+            ForwardResult::HandedBack if is_handoff => {
+                if self.end_handoff(returned.as_deref()).is_err() {
                     return false;
                 }
             }

@@ -5,7 +5,7 @@
 //! | `contacts.rs` | when each other node was last heard from |
 //! | `databases.rs` | what protocols know about the shards of databases |
 //! | `figures.rs` | memory and counters over all replicas of this node |
-//! | `guests.rs` | the clients of other nodes that the leader lists |
+//! | `remote_clients.rs` | the clients of other nodes that the leader lists |
 //! | `leader_settings.rs` | the leader's values of the node settings that admit requests |
 //! | `meter.rs` | counts their requests towards the quotas of users |
 //! | `receipts.rs` | finds out what a call has done whose answer was lost |
@@ -18,10 +18,10 @@
 pub mod contacts;
 pub mod databases;
 mod figures;
-pub mod guests;
 mod leader_settings;
 pub mod meter;
 mod receipts;
+pub mod remote_clients;
 pub mod sessions;
 pub mod tickets;
 pub(crate) mod transactions;
@@ -84,7 +84,7 @@ pub struct Shards {
     /// The AMQP connections of this node that a new leader would continue, by their ids.
     pub amqp_relays: Mutex<BTreeMap<u64, base::DbId>>,
     /// The clients of other nodes that call this one.
-    pub guests: Arc<guests::Guests>,
+    pub remote_clients: Arc<remote_clients::RemoteClients>,
     /// The clients of other nodes to which clients of this one redirect their invalidations.
     pub(crate) redirect_targets: Mutex<BTreeMap<u64, Weak<dyn Receiver>>>,
     /// Which nodes may still continue their transactions.

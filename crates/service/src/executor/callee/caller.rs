@@ -3,7 +3,7 @@
 //! ```text
 //! answer: Continues ─► NextPart ─► answer: Continues ─► … ─► NextPart ─► answer: Ran
 //! ```
-//! A large reply to a guest is sent in parts, each when the client has read the one before. So neither node holds a copy of it,
+//! A large reply to a remote client is sent in parts, each when the client has read the one before. So neither node holds a copy of it,
 //! and a slow client delays no other.
 
 use crate::executor::{Executor, Transport};
@@ -88,7 +88,7 @@ impl<'c> Caller<'c> {
         self.begun_at = if call.is_quick { Position::ZERO } else { journal.effects_end() };
         executor.session.written = self.begun_at;
         self.first_term = call.wants_term.then(|| journal.term());
-        self.takes_parts = call.takes_parts && executor.connection.guest.is_some();
+        self.takes_parts = call.takes_parts && executor.connection.remote.is_some();
     }
 
     pub(super) fn has_written(&self, session: &Session) -> bool {
@@ -181,7 +181,7 @@ impl<'c> Caller<'c> {
 
     /// Sends a part, and waits until the next one is asked for.
     async fn send_and_wait(&mut self, executor: &mut Executor, part: Vec<u8>) -> Result<(), End> {
-        let request = executor.connection.guest.as_ref().ok_or(End::Io)?.expect_request();
+        let request = executor.connection.remote.as_ref().ok_or(End::Io)?.expect_request();
         self.has_sent_parts = true;
         self.ends.push(part.len());
         let answer = self.answer(executor, Outcome::Continues, part);

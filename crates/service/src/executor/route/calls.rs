@@ -137,7 +137,7 @@ pub(super) fn only_reads(flags: Flags) -> bool {
 /// Whether a call is canceled if its client gives up: one that may write, or for which the leader lists the client. `Apply` follows
 /// the decision of a transaction.
 fn is_cancelable(call: &Call) -> bool {
-    (call.leaves_receipts || call.is_of_guest) && call.step.as_ref().is_none_or(|step| step.request.kind != Kind::Apply)
+    (call.leaves_receipts || call.is_listed) && call.step.as_ref().is_none_or(|step| step.request.kind != Kind::Apply)
 }
 
 /// Ready when a call that does not block is to be canceled. `abandoned` is ready when its client has given up. The
@@ -216,12 +216,12 @@ impl Dispatcher<'_> {
         call.debugs = session.debugs.is_some() && self.executor.is_resident();
         call.ignores_memory_limit = self.executor.connection.ignores_memory_limit;
         call.ignores_quota = session.ignores_database_quota;
-        call.is_of_guest = call.shard == 0 && self.executor.is_guest();
+        call.is_listed = call.shard == 0 && self.executor.is_listed_by_leader();
         call.is_tracked = session.caching.is_some();
         // Only leaders report changes.
         call.reads_anywhere = session.needs(flags) == Needs::AnyNode
             && !call.is_tracked
-            && !call.is_of_guest
+            && !call.is_listed
             && self.executor.command.waited_ms == 0;
         call.is_repeatable = only_reads(flags);
         call.may_block = flags.has(Flags::BLOCKING);

@@ -73,7 +73,7 @@ impl Dispatcher<'_> {
             let shard = map.locate(self.executor.session.db, base::slot::slot_of(args.at(*key)));
             // As the server itself, because the client's user may lack the permission for XINFO.
             let mut call =
-                Call { user: Vec::new(), is_resp3: true, is_of_guest: false, ..self.new_call(shard, Flags::READONLY) };
+                Call { user: Vec::new(), is_resp3: true, is_listed: false, ..self.new_call(shard, Flags::READONLY) };
             Call::put_command(&mut call.commands, "xinfo", [b"STREAM", args.at(*key)].into_iter());
             call
         };

@@ -249,7 +249,7 @@ impl Dispatcher<'_> {
             call.is_repeatable = !leaves_receipts && !transaction.flags().is_held();
             call.may_stray = transaction.commands().any(|(resolved, _)| resolved.spec.scope == Scope::Script)
                 && self.lets_scripts_stray();
-            call.takes_parts = call.is_of_guest && self.executor.session.is_replied_to() && !is_mixed;
+            call.takes_parts = call.is_listed && self.executor.session.is_replied_to() && !is_mixed;
             let called = self.call_one(&call).await?;
             commands = std::mem::take(&mut call.commands);
             if let (Ok((_, Answer { outcome: Outcome::Strayed, .. })), Some(db)) = (&called, footprint.db()) {

@@ -1,7 +1,7 @@
 //! What a client of a whole database needs of the leader of shard 0, while its session stays on another node (ADR 0072).
 //!
 //! With its first command for the leader, it is either redirected there, or becomes the leader's
-//! [guest](crate::shards::guests). A guest is no longer redirected, and reads from the leader, so that it sees its own writes at
+//! [remote client](crate::shards::remote_clients). A remote client is no longer redirected, and reads from the leader, so that it sees its own writes at
 //! any consistency level.
 
 use super::Dispatcher;
@@ -17,7 +17,7 @@ use engine::{Error, Flags, Group, Scope};
 use keyspace::Needs;
 use placement::NodeId;
 use routing::call::Outcome;
-use routing::guest::Profile;
+use routing::remote_client::Profile;
 use std::sync::Arc;
 use tokio::task::AbortHandle;
 use wire::args::Args;
@@ -64,7 +64,7 @@ impl Executor {
 
     /// Whether the leader of shard 0 lists this client.
     #[inline]
-    pub(super) fn is_guest(&self) -> bool {
+    pub(super) fn is_listed_by_leader(&self) -> bool {
         self.listing().is_some_and(|listing| !listing.task.is_finished())
     }
 
@@ -81,7 +81,7 @@ impl Executor {
         let is_current = |listing: &Listing| {
             Some(listing.node) == leader && !listing.is_outdated && Arc::ptr_eq(&listing.user, &self.session.user)
         };
-        if self.is_guest() && self.listing().is_some_and(is_current) {
+        if self.is_listed_by_leader() && self.listing().is_some_and(is_current) {
             return;
         }
         let (mut listing, since_ns) = (None, env::monotonic_ns());
@@ -96,7 +96,7 @@ impl Executor {
             let task = self
                 .server
                 .router()
-                .list_guest(node, self.session.id, profile.encode(&self.session), Arc::clone(&in_use))
+                .list_client(node, self.session.id, profile.encode(&self.session), Arc::clone(&in_use))
                 .await;
             listing = task.map(|task| Listing {
                 node,
@@ -143,7 +143,7 @@ impl Dispatcher<'_> {
             && self.executor.session.caching.is_none()
             && self.executor.session.debugs.is_none()
             && self.executor.session.transaction.is_none()
-            && !self.executor.is_guest()
+            && !self.executor.is_listed_by_leader()
             && !self.executor.routing.as_ref().is_some_and(|routing| routing.pipeline.waits_for_main())
             && self.executor.server.is_readable()
             && self.is_for_main(|| Footprint::of(resolved, args, self.executor.session.db))
@@ -157,7 +157,7 @@ impl Dispatcher<'_> {
             && !self.executor.watches_remotely()
             && (self.executor.session.redirects || has_cluster_mode(&self.executor.server.settings))
             && self.executor.command.waited_ms == 0
-            && !(self.executor.is_guest()
+            && !(self.executor.is_listed_by_leader()
                 && self.executor.listing().map(|listing| listing.node) == self.executor.server.leader())
     }
 

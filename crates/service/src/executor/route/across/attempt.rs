@@ -311,7 +311,7 @@ impl<'a> Attempt<'a> {
             commands,
             probes,
             may_stray: self.is_wide,
-            is_of_guest: false,
+            is_listed: false,
             leaves_receipts,
             is_repeatable: !leaves_receipts,
             step: Some(Box::new(step)),

@@ -34,7 +34,7 @@ impl Dispatcher<'_> {
             call.first_message = first_message.map_or(0, |first| first + done as u64);
             call.is_quick = !is_slow;
             call.joins_transactions = has_transactions;
-            call.takes_parts = call.is_of_guest && self.executor.session.is_replied_to();
+            call.takes_parts = call.is_listed && self.executor.session.is_replied_to();
             let first = done;
             let called = self.call_one(&call).await?;
             if let Ok((_, answer)) = &called {

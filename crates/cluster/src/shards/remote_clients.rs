@@ -1,6 +1,6 @@
 //! Has the leader of shard 0 list and meter a client of this node, and fetches the parts of its large replies.
 //!
-//! Deliberately not here: the leader's part (`service::shards::guests`).
+//! Deliberately not here: the leader's part (`service::shards::remote_clients`).
 
 use super::ShardManager;
 use engine::host::Clients;
@@ -26,8 +26,8 @@ impl Drop for Listed {
 }
 
 impl ShardManager {
-    /// See [`Router::list_guest`](service::hooks::Router::list_guest).
-    pub(super) async fn list_guest(
+    /// See [`Router::list_client`](service::hooks::Router::list_client).
+    pub(super) async fn list_client(
         &self,
         node: NodeId,
         client: u64,
@@ -35,7 +35,8 @@ impl ShardManager {
         in_use: Arc<tokio::sync::Mutex<()>>,
     ) -> Option<AbortHandle> {
         let coordinator = self.coordinator().ok()?;
-        let mut listed = Listed(self.send_while_leading(&coordinator, (0, node), Kind::Guest, profile.into()).await?);
+        let mut listed =
+            Listed(self.send_while_leading(&coordinator, (0, node), Kind::ListClient, profile.into()).await?);
         let task = net::tasks::spawn(async move {
             let replaced = async {
                 coordinator.cluster().await_new_leader(MemberId(node)).await;

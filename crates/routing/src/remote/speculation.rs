@@ -29,7 +29,7 @@ const LOOP_GROWTH: usize = 3;
 const OPEN_BYTES_MAX: usize = 4 << 20;
 
 /// What one run knows of the keys.
-pub struct Relay<'r> {
+pub struct Speculation<'r> {
     copied: BTreeSet<&'r [u8]>,
     /// Whether a key may stay remote.
     is_wide: bool,
@@ -135,12 +135,12 @@ pub(super) fn conclude(call: &mut Call<'_>, reply: &[u8], limit: Option<engine::
     })
 }
 
-impl<'r> Relay<'r> {
+impl<'r> Speculation<'r> {
     /// Begins a run with the names of the copied keys.
-    pub fn new(copied: BTreeSet<&'r [u8]>, rerun: &Rerun<'r>) -> Relay<'r> {
+    pub fn new(copied: BTreeSet<&'r [u8]>, rerun: &Rerun<'r>) -> Speculation<'r> {
         let results = rerun.known.results.iter();
         let remote = results.map(|(key, results)| (key.to_vec(), RemoteKey { results, ..RemoteKey::default() }));
-        Relay {
+        Speculation {
             copied,
             is_wide: rerun.draws.is_some(),
             is_time_outdated: rerun.is_time_outdated,

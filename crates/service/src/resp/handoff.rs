@@ -1,7 +1,7 @@
-//! Lends a connection that has state to the leader, for a command that its own node cannot receive or run (ADR 0072).
+//! Hands a connection that has state off to the leader, for a command that its own node cannot receive or run (ADR 0072).
 //!
 //! ```text
-//! loan     phase:u8 watch:u8 token command*
+//! handoff  phase:u8 watch:u8 token command*
 //! return   phase:u8 command*
 //! ```
 //! An open transaction goes along, and the leader returns the connection after its EXEC. Otherwise it returns it after one command.
@@ -68,7 +68,7 @@ fn queue_commands(
 }
 
 /// What the leader needs of a session.
-pub(super) fn loan_of(executor: &Executor) -> Arc<[u8]> {
+pub(super) fn handoff_of(executor: &Executor) -> Arc<[u8]> {
     let Some(transaction) = executor.session.transaction.as_deref().filter(|transaction| transaction.is_open()) else {
         return Arc::new([if executor.session.only_listens() { LISTENING } else { CLOSED }]);
     };
@@ -79,17 +79,17 @@ pub(super) fn loan_of(executor: &Executor) -> Arc<[u8]> {
         None if executor.watches_remotely() => WATCHED_ELSEWHERE,
         None => NO_WATCH,
     };
-    let mut loan = vec![phase_of(transaction), watch];
-    put_varint(&mut loan, token.unwrap_or(0));
-    put_commands(&mut loan, transaction, 0);
-    loan.into()
+    let mut handoff = vec![phase_of(transaction), watch];
+    put_varint(&mut handoff, token.unwrap_or(0));
+    put_commands(&mut handoff, transaction, 0);
+    handoff.into()
 }
 
 impl Connection {
-    /// Continues the transaction of a connection that is lent to this node.
-    pub(super) fn accept_loan(&mut self) -> Result<(), Truncated> {
+    /// Continues the transaction of a connection that is handed off to this node.
+    pub(super) fn accept_handoff(&mut self) -> Result<(), Truncated> {
         let Executor { server, session, mode, .. } = &mut self.executor;
-        let Some(bytes) = session.loan.take() else { return Ok(()) };
+        let Some(bytes) = session.handoff.take() else { return Ok(()) };
         let mut reader = Reader::new(&bytes);
         let phase = reader.u8()?;
         if matches!(phase, CLOSED | LISTENING) {
@@ -110,7 +110,7 @@ impl Connection {
     }
 
     /// What the first node needs to run the current command, if it must.
-    pub(super) fn return_loan(&mut self) -> Option<Arc<[u8]>> {
+    pub(super) fn return_handoff(&mut self) -> Option<Arc<[u8]>> {
         let command_count = match &self.executor.mode {
             Mode::Handoff(handoff) if handoff.must_return => handoff.command_count,
             _ => return None,
@@ -122,8 +122,8 @@ impl Connection {
         Some(returned.into())
     }
 
-    /// Updates the session when the leader has handed the connection back. `returned` is the result of [`Connection::return_loan`].
-    pub(super) fn end_loan(&mut self, returned: Option<&[u8]>) -> Result<(), Truncated> {
+    /// Updates the session when the leader has handed the connection back. `returned` is the result of [`Connection::return_handoff`].
+    pub(super) fn end_handoff(&mut self, returned: Option<&[u8]>) -> Result<(), Truncated> {
         let executor = &mut self.executor;
         if let Some(returned) = returned {
             executor.bounces_count = 0;
