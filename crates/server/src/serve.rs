@@ -37,7 +37,7 @@ use service::listener::{self, Listening, Reserved, Unavailable};
 use service::live_settings::follow_settings;
 use service::signals::{self, StopSignals};
 use service::stats::history;
-use service::unix_socket::UnixSocket;
+use service::unix_socket::{BindError, UnixSocket};
 use service::users;
 use service::{Process, Server};
 use std::sync::Arc;
@@ -242,7 +242,7 @@ struct Stopped {
 /// The ports, signals and jobs that a server takes over from its startup.
 struct Inputs<'i> {
     reserved: Vec<Reserved>,
-    unix_socket: Result<Option<UnixSocket>, String>,
+    unix_socket: Result<Option<UnixSocket>, BindError>,
     /// The command line has the style of `redis-server`.
     is_redis_style: bool,
     membership: Option<Membership>,
@@ -295,7 +295,11 @@ async fn serve_node(
     follow_settings(&server);
     ops::replicaof::follow_import_mode(&server);
     server.serve_removed_keys();
-    if let Err(problem) = catalog::begin(&server).await.and_then(|()| deleted_users::begin(&server)) {
+    if let Err(problem) = catalog::begin(&server).await {
+        tracing::error!("{problem}");
+        return failed(Exit::DataCorrupt, false);
+    }
+    if let Err(problem) = deleted_users::begin(&server) {
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
     }
@@ -476,7 +480,7 @@ fn listen(server: &Server, reserved: Vec<Reserved>, is_redis_style: bool) -> Res
 
 /// Creates the Unix socket. A file of `--config` may name the socket of a Redis that still runs, or a directory that only
 /// Redis may write to, so a failure is then a warning if clients can use TCP.
-fn bind_unix_socket(settings: &Settings, is_redis_style: bool) -> Result<Option<UnixSocket>, String> {
+fn bind_unix_socket(settings: &Settings, is_redis_style: bool) -> Result<Option<UnixSocket>, BindError> {
     let is_from_file = matches!(settings.entry(SettingId::of("unixsocket")).source, Source::File { .. });
     let has_tcp = [Port::Resp, Port::Tls, Port::Http].iter().any(|port| settings.number(port.setting()) != 0);
     UnixSocket::bind(settings).or_else(|problem| {

@@ -26,6 +26,7 @@ use engine::acl::{Cause, ROOT_KEY_USER, Users};
 use engine::host::UsersChange;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,6 +37,35 @@ use wire::value::Value;
 const FILE_NAME: &str = "USERS";
 /// Pause before the next attempt to run a command, for example while another node leads or the disk is full.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Why the file `USERS` at a path cannot be used.
+#[derive(Debug)]
+pub enum RecordError {
+    /// The system refuses to read it.
+    Unreadable(PathBuf, io::Error),
+    /// The line with this number is malformed. The first line is 1.
+    DamagedLine(PathBuf, usize),
+}
+
+impl fmt::Display for RecordError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RecordError::Unreadable(path, source) => write!(f, "cannot read {}: {source}", path.display()),
+            RecordError::DamagedLine(path, line) => {
+                write!(f, "{}:{line}: this line is damaged; correct or remove it", path.display())
+            }
+        }
+    }
+}
+
+impl std::error::Error for RecordError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            RecordError::Unreadable(_, source) => Some(source),
+            RecordError::DamagedLine(..) => None,
+        }
+    }
+}
 
 /// The file `USERS` of a data directory.
 #[derive(Default)]
@@ -95,14 +125,14 @@ impl UserRecord {
     }
 
     /// Reads the file. Stored users that are absent count as missing since `now`.
-    fn load(&self, path: PathBuf, users: &Users, now: TimeMs) -> Result<(), String> {
+    fn load(&self, path: PathBuf, users: &Users, now: TimeMs) -> Result<(), RecordError> {
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            read => read.map_err(|error| format!("cannot read {}: {error}", path.display()))?,
+            read => read.map_err(|error| RecordError::Unreadable(path.clone(), error))?,
         };
         let mut missing = Vec::new();
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate().filter(|(_, line)| !line.is_empty()) {
-            let damaged = || format!("{}:{}: this line is damaged; correct or remove it", path.display(), index + 1);
+            let damaged = || RecordError::DamagedLine(path.clone(), index + 1);
             match line.split(|byte| *byte == b' ').collect::<Vec<_>>()[..] {
                 [b"stored", name] => missing.extend(users.find(name).is_none().then_some(name)),
                 [cause, at, name] => {
@@ -127,10 +157,7 @@ fn write(path: &Path, text: &[u8]) -> io::Result<()> {
 }
 
 /// Suspends the keys of stored users that are missing, and starts removing revoked keys. Call it before clients connect.
-///
-/// # Errors
-/// A sentence that names the file, if it cannot be read.
-pub fn begin(server: &Arc<Server>) -> Result<(), String> {
+pub fn begin(server: &Arc<Server>) -> Result<(), RecordError> {
     let (host, now) = (server.host(), server.node.clock.report().estimate());
     let record = &server.process.user_record;
     if !server.follows_catalog() {

@@ -9,6 +9,7 @@ pub mod call;
 pub mod client;
 
 use crate::executor::{Executor, NO_LEADER};
+use crate::hooks::ReachError;
 use crate::socket::Socket;
 use base::DbId;
 use clients::failures::Failure;
@@ -48,13 +49,13 @@ pub async fn forward_to_shard(
     socket: Socket,
     target: (Port, DbId),
     input: Vec<u8>,
-) -> Result<(), Box<(Socket, String)>> {
+) -> Result<(), Box<(Socket, ReachError)>> {
     let result = Arc::clone(executor.server.router()).forward_to_shard(executor, socket, target, input).await;
     // Using a spread database for queues is the client's mistake.
     if let Err(refused) = &result
         && !executor.server.database_kinds().is_spread(target.1)
     {
-        executor.server.statistics.failures.note(Failure::Unavailable, &refused.1);
+        executor.server.statistics.failures.note(Failure::Unavailable, refused.1);
     }
     result
 }

@@ -6,12 +6,12 @@
 
 use crate::Server;
 use crate::blob_io::remote::RemoteBlobs;
-use crate::catalog::Caller;
-use crate::executor::Executor;
+use crate::catalog::{Caller, CatalogError};
+use crate::executor::{ErrorReply, Executor};
 use crate::forwarding::ForwardResult;
 use crate::forwarding::client::ForwardedClient;
 use crate::protocol::Leader;
-use crate::shards::databases::Topic;
+use crate::shards::databases::{Topic, spread_refusal};
 use crate::socket::Socket;
 use crate::stats::job::RecoveryTimes;
 use base::{DB_COUNT, DbId};
@@ -31,6 +31,7 @@ use node::manifest::Features;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure};
 use std::collections::BTreeSet;
+use std::fmt;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -49,6 +50,37 @@ pub struct Hooks {
     /// Backups, REPLICAOF and the health checks.
     pub operations: Arc<dyn Operations>,
 }
+
+/// Why the leader of a database has not answered a question, or has not accepted a client. `Display` is a sentence for the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReachError {
+    /// The database is spread, so it has no single leader.
+    Spread(DbId),
+    /// The shard with this number, which has the database, has had no leader for too long.
+    NoLeader(u32, DbId),
+    /// The question was sent, and the leader may have acted on it.
+    Unanswered(DbId),
+    /// The client has been forwarded too many times.
+    TooManyHops(DbId),
+    /// The leader's `maxclients` refuses the client.
+    TooManyClients,
+}
+
+impl fmt::Display for ReachError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ReachError::Spread(db) => f.write_str(&spread_refusal(*db)),
+            ReachError::NoLeader(shard, db) => write!(f, "shard {shard} (database {}) has no leader", db.0),
+            ReachError::Unanswered(db) => {
+                write!(f, "the leader of database {} did not answer; the outcome is unknown", db.0)
+            }
+            ReachError::TooManyHops(db) => write!(f, "the leader of database {} keeps changing", db.0),
+            ReachError::TooManyClients => f.write_str("max number of clients reached"),
+        }
+    }
+}
+
+impl std::error::Error for ReachError {}
 
 /// Sends commands and connections to the leader of a shard, and knows what the leaders have reported.
 pub trait Router: Send + Sync {
@@ -120,15 +152,15 @@ pub trait Router: Send + Sync {
         socket: Socket,
         target: (Port, DbId),
         input: Vec<u8>,
-    ) -> BoxFuture<'f, Result<(), Box<(Socket, String)>>>;
+    ) -> BoxFuture<'f, Result<(), Box<(Socket, ReachError)>>>;
 
-    /// Finds the leader of a database for the relay of an AMQP client. The error is a sentence for that client.
+    /// Finds the leader of a database for the relay of an AMQP client.
     fn reach_leader<'f>(
         &self,
         main: &'f Arc<Server>,
         db: DbId,
         login: &'f ForwardedClient,
-    ) -> BoxFuture<'f, Result<Leader, String>>;
+    ) -> BoxFuture<'f, Result<Leader, ReachError>>;
 
     /// Asks all members for their AMQP relays to the shard of `server`. `None` if one may be running, but has not answered.
     fn open_relays<'f>(&self, server: &'f Server) -> BoxFuture<'f, Option<BTreeSet<u64>>>;
@@ -138,7 +170,7 @@ pub trait Router: Send + Sync {
     fn has_restarted<'f>(&self, server: &'f Server) -> BoxFuture<'f, bool>;
 
     /// Implements [`Server::ask_leader`].
-    fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, String>>;
+    fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, ReachError>>;
 
     /// Implements [`Server::tell_leader`], without its time limit.
     fn tell_leader<'f>(&'f self, port: Port, message: &'f [u8]) -> BoxFuture<'f, ()>;
@@ -182,16 +214,46 @@ pub enum ClusterReport {
     },
 }
 
-/// The commands about the cluster. `server` is that of shard 0, and each error is a reply.
+/// Why this node cannot invite a new member.
+#[derive(Debug)]
+pub enum InvitationError {
+    /// It is a single node.
+    NoCluster,
+    /// The file with the secret cannot be read.
+    SecretUnreadable(io::Error),
+    /// It is no longer a member.
+    Removed,
+}
+
+impl fmt::Display for InvitationError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            InvitationError::NoCluster => f.write_str("this node does not belong to a cluster"),
+            InvitationError::SecretUnreadable(source) => write!(f, "the cluster's secret cannot be read: {source}"),
+            InvitationError::Removed => f.write_str("this node was removed from its cluster"),
+        }
+    }
+}
+
+impl std::error::Error for InvitationError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            InvitationError::SecretUnreadable(source) => Some(source),
+            _ => None,
+        }
+    }
+}
+
+/// The commands about the cluster. `server` is that of shard 0.
 pub trait ClusterAdmin: Send + Sync {
     /// The members as operators and clients see them; `None` for a single node. Does not wait.
     fn view(&self, server: &Server) -> Option<ClusterView>;
 
     /// The command line that starts a new member.
-    fn invitation(&self, server: &Server) -> Result<String, String>;
+    fn invitation(&self, server: &Server) -> Result<String, InvitationError>;
 
     /// Changes the members, the leader, the features or the shards.
-    fn change<'f>(&self, server: &'f Arc<Server>, change: ClusterChange) -> BoxFuture<'f, Result<Changed, String>>;
+    fn change<'f>(&self, server: &'f Arc<Server>, change: ClusterChange) -> BoxFuture<'f, Result<Changed, ErrorReply>>;
 
     /// Returns when this node leads. The input of `client` is the request for the present leader.
     fn promote<'f>(
@@ -199,7 +261,7 @@ pub trait ClusterAdmin: Send + Sync {
         server: &'f Server,
         client: &'f ForwardedClient,
         is_forced: bool,
-    ) -> BoxFuture<'f, Result<(), String>>;
+    ) -> BoxFuture<'f, Result<(), ErrorReply>>;
 
     /// Returns a report as a reply in `protocol`.
     fn report<'f>(
@@ -207,7 +269,7 @@ pub trait ClusterAdmin: Send + Sync {
         server: &'f Arc<Server>,
         report: ClusterReport,
         protocol: Protocol,
-    ) -> BoxFuture<'f, Result<Vec<u8>, String>>;
+    ) -> BoxFuture<'f, Result<Vec<u8>, ErrorReply>>;
 
     /// Asks the other members, and returns a sentence for each that may be unable to read an ACL rule of the release with `feature`.
     fn unable_to_read<'f>(&self, server: &'f Server, feature: Features) -> BoxFuture<'f, Vec<String>>;
@@ -218,7 +280,7 @@ pub trait ClusterAdmin: Send + Sync {
         server: &'f Arc<Server>,
         caller: Option<&'f Caller>,
         edit: &'f Edit,
-    ) -> BoxFuture<'f, Result<Edited, String>>;
+    ) -> BoxFuture<'f, Result<Edited, CatalogError>>;
 }
 
 /// An RDB file, after a guard that removes it when it is dropped.

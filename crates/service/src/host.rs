@@ -3,13 +3,13 @@
 //! Deliberately not here: INFO's text (`stats/info.rs`), and counters and connections (`clients`).
 
 use crate::Server;
-use crate::hooks::Hooks;
+use crate::hooks::{Hooks, InvitationError};
 use crate::stats::info;
 use crate::stats::node_counts::NodeCounts;
 use crate::users;
 use base::{DbId, TimeMs};
 use clients::distribution::cumulative_us;
-use config::{SettingId, replace_file};
+use config::{SetError, SettingId, replace_file};
 use engine::Scripts;
 use engine::acl::Users;
 use engine::acl::catalog::{Edit, Edited, Rows, version};
@@ -43,6 +43,24 @@ impl Server {
             self.main().scripts.renew();
             self.shards().other_servers().iter().for_each(|server| server.scripts.renew());
         }
+    }
+
+    /// Changes settings of this node, all or none.
+    pub(crate) fn apply_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), SetError> {
+        let changed = self.settings.set(pairs)?;
+        if let Some(password) = changed.iter().find(|setting| setting.name == "requirepass")
+            && !self.main().uses_catalog()
+        {
+            self.process.users.set_default_password(password.text.as_bytes());
+            self.process.catalog.own_password.lock().clone_from(&password.text);
+        }
+        for setting in changed {
+            self.setting_changed(setting.name);
+            let is_secret = config::SettingId::find(setting.name).is_some_and(|(id, _)| id.row().is_secret());
+            let shown = if is_secret { config::redact::REDACTED } else { &setting.text };
+            tracing::info!(setting = setting.name, value = shown, "changed by CONFIG SET");
+        }
+        Ok(())
     }
 
     /// Records that the users, these settings or both have been written to the configuration.
@@ -95,7 +113,7 @@ impl Host for Server {
 
     fn read_users_file(&self) -> Result<String, String> {
         let has_password = self.settings.password().is_some_and(|password| !password.is_empty());
-        let text = users::read(&self.settings.text(SettingId::of("aclfile")));
+        let text = users::read(&self.settings.text(SettingId::of("aclfile"))).map_err(|error| error.to_string());
         text.inspect(|text| users::warn_if_default_is_missing(&self.settings, text, has_password))
     }
 
@@ -128,11 +146,11 @@ impl Host for Server {
         if self.shard() != 0 {
             return Err("ERR users and cluster settings can be changed only in shard 0".to_owned());
         }
-        self.edit_in_transaction(tx, client, edit)
+        self.edit_in_transaction(tx, client, edit).map_err(|error| error.to_string())
     }
 
     fn set_node_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, String> {
-        self.main().begin_config_set(pairs)
+        self.main().begin_config_set(pairs).map_err(|error| error.to_string())
     }
 
     fn has_old_catalog(&self, member: u64) -> bool {
@@ -187,20 +205,7 @@ impl Host for Server {
     }
 
     fn set_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), String> {
-        let changed = self.settings.set(pairs).map_err(|refusal| refusal.to_string())?;
-        if let Some(password) = changed.iter().find(|setting| setting.name == "requirepass")
-            && !self.main().uses_catalog()
-        {
-            self.process.users.set_default_password(password.text.as_bytes());
-            self.process.catalog.own_password.lock().clone_from(&password.text);
-        }
-        for setting in changed {
-            self.setting_changed(setting.name);
-            let is_secret = config::SettingId::find(setting.name).is_some_and(|(id, _)| id.row().is_secret());
-            let shown = if is_secret { config::redact::REDACTED } else { &setting.text };
-            tracing::info!(setting = setting.name, value = shown, "changed by CONFIG SET");
-        }
-        Ok(())
+        self.apply_settings(pairs).map_err(|error| error.to_string())
     }
 
     fn rewrite_settings(&self) -> Result<(), String> {
@@ -440,7 +445,8 @@ impl Host for Server {
     }
 
     fn invitation(&self) -> Result<String, String> {
-        self.try_hooks().ok_or("this node does not belong to a cluster")?.admin.invitation(self.main())
+        let hooks = self.try_hooks().ok_or(InvitationError::NoCluster);
+        hooks.and_then(|hooks| hooks.admin.invitation(self.main())).map_err(|error| error.to_string())
     }
 }
 

@@ -11,6 +11,7 @@ use keyspace::shard::events::{CommitReport, Interests, Listener, Notice, RecordI
 use net::tls;
 use node::{MemoryLimit, MemoryPolicy, Node};
 use parking_lot::Mutex;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -121,31 +122,52 @@ pub fn configure_replica(replica: &Server, main: &Server) {
     node.expiry_enabled.store(main.node.expiry_enabled.load(Ordering::Relaxed), Ordering::Relaxed);
 }
 
+/// Why a setting about ports or TLS was refused. Clients receive Redis's text, and the log has the cause.
+#[derive(Debug)]
+enum PortError {
+    CannotListen,
+    CannotBind,
+    InvalidTls,
+}
+
+impl fmt::Display for PortError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PortError::CannotListen => f.write_str("Unable to listen on this port"),
+            PortError::CannotBind => f.write_str("Failed to bind to specified addresses."),
+            PortError::InvalidTls => f.write_str("Unable to update TLS configuration. Check server logs."),
+        }
+    }
+}
+
+impl std::error::Error for PortError {}
+
 /// Settings about ports and TLS.
 fn follow_ports(server: &Arc<Server>) {
     /// Calls `act` whenever a setting changes, while the server exists.
     fn follow(
         server: &Arc<Server>,
         id: SettingId,
-        act: impl Fn(&Arc<Server>) -> Result<(), String> + Send + Sync + 'static,
+        act: impl Fn(&Arc<Server>) -> Result<(), PortError> + Send + Sync + 'static,
     ) {
         let weak = Arc::downgrade(server);
-        server.settings.on_change(id, move |_| weak.upgrade().map_or(Ok(()), |server| act(&server)));
+        server.settings.on_change(id, move |_| {
+            weak.upgrade().map_or(Ok(()), |server| act(&server)).map_err(|error| error.to_string())
+        });
     }
-    /// Clients receive Redis's error text, the log receives ours.
-    fn listen(server: &Arc<Server>, ports: &[Port], refusal: &str) -> Result<(), String> {
+    fn listen(server: &Arc<Server>, ports: &[Port], refusal: PortError) -> Result<(), PortError> {
         listener::listen(server, ports).map_err(|refused| {
             tracing::warn!("{refused}");
-            refusal.to_owned()
+            refusal
         })
     }
-    fn open(server: &Arc<Server>, port: Port) -> Result<(), String> {
-        listen(server, &[port], "Unable to listen on this port")
+    fn open(server: &Arc<Server>, port: Port) -> Result<(), PortError> {
+        listen(server, &[port], PortError::CannotListen)
     }
-    fn load_tls(server: &Arc<Server>) -> Result<(), String> {
+    fn load_tls(server: &Arc<Server>) -> Result<(), PortError> {
         server.process.tls.load(&server.settings).map_err(|error| {
             tracing::warn!("{error}");
-            "Unable to update TLS configuration. Check server logs.".to_owned()
+            PortError::InvalidTls
         })
     }
     for port in Port::ALL {
@@ -156,9 +178,7 @@ fn follow_ports(server: &Arc<Server>) {
             open(server, port)
         });
     }
-    follow(server, SettingId::of("bind"), |server| {
-        listen(server, &Port::ALL, "Failed to bind to specified addresses.")
-    });
+    follow(server, SettingId::of("bind"), |server| listen(server, &Port::ALL, PortError::CannotBind));
     let asked = [SettingId::of("tls-auth-clients"), SettingId::of("tls-protocols")];
     for id in tls::FILES.into_iter().chain(asked) {
         follow(server, id, load_tls);

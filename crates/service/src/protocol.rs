@@ -5,7 +5,7 @@
 //! Deliberately not here: RESP, which is always present (`resp.rs`).
 
 use crate::Server;
-use crate::executor::Executor;
+use crate::executor::{ErrorReply, Executor};
 use crate::forwarding::client::ForwardedClient;
 use crate::resp;
 use crate::socket::Socket;
@@ -60,7 +60,7 @@ pub trait Protocol: Send + Sync {
 
     /// Called on the leader of shard 0 before a database is detached or spread. AMQP and gearman are also asked on the leader
     /// of a detached database. The error is the reply that refuses it.
-    fn check_goal(self: Arc<Self>, _db: DbId, _goal: Goal) -> BoxFuture<'static, Result<(), String>> {
+    fn check_goal(self: Arc<Self>, _db: DbId, _goal: Goal) -> BoxFuture<'static, Result<(), ErrorReply>> {
         Box::pin(std::future::ready(Ok(())))
     }
 }

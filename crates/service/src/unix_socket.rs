@@ -13,6 +13,7 @@ use clients::statistics::Counter;
 use config::{Port, SettingId, Settings};
 use net::stream::Stream;
 use socket2::{Domain, SockAddr, Socket, Type};
+use std::fmt;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -20,6 +21,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
+
+/// Why the socket cannot be created.
+#[derive(Debug)]
+pub struct BindError {
+    path: PathBuf,
+    source: io::Error,
+}
+
+impl fmt::Display for BindError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cannot listen on the Unix socket {}: {}", self.path.display(), self.source)
+    }
+}
+
+impl std::error::Error for BindError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&self.source)
+    }
+}
 
 /// A socket that is bound but does not accept connections yet. Dropping it removes its file.
 pub struct UnixSocket {
@@ -29,17 +49,14 @@ pub struct UnixSocket {
 
 impl UnixSocket {
     /// Creates the socket that `settings` name, if any.
-    ///
-    /// # Errors
-    /// The text names the path and the reason.
-    pub fn bind(settings: &Settings) -> Result<Option<UnixSocket>, String> {
+    pub fn bind(settings: &Settings) -> Result<Option<UnixSocket>, BindError> {
         let path = PathBuf::from(settings.text(const { SettingId::of("unixsocket") }));
         if path.as_os_str().is_empty() {
             return Ok(None);
         }
         let mode = u32::from_str_radix(&settings.text(const { SettingId::of("unixsocketperm") }), 8).unwrap_or(0);
         let bound = UnixSocket::bind_at(&path, mode);
-        bound.map(Some).map_err(|error| format!("cannot listen on the Unix socket {}: {error}", path.display()))
+        bound.map(Some).map_err(|source| BindError { path, source })
     }
 
     fn bind_at(path: &Path, mode: u32) -> io::Result<UnixSocket> {

@@ -11,7 +11,9 @@ use datadir::data_dir;
 use engine::acl::catalog::{Rows, USER, password_row, user_row};
 use engine::acl::{Defaults, NamedUser, User, Users, foreign_rules, parse_users_for_log};
 use engine::table;
-use std::io::ErrorKind;
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 
 const ACLFILE: SettingId = SettingId::of("aclfile");
@@ -26,11 +28,57 @@ const FOREIGN_PASSWORD_VARIABLES: [&str; 4] =
 /// RabbitMQ's default name and password.
 const GUEST: &str = "guest";
 
+/// Why the configured users cannot be loaded.
+#[derive(Debug)]
+pub enum LoadError {
+    /// Both `aclfile` and `users` are set.
+    TwoSources,
+    /// The ACL file at this path is missing, and cannot be created.
+    CannotCreate(String, io::Error),
+    /// The ACL file at this path cannot be read.
+    CannotRead(String, io::Error),
+    /// A line is invalid. The text of [`parse_users_for_log`] names it.
+    InvalidLine(String),
+    /// `amqp-default-user` names the user `default`, which has no password.
+    AmqpUserIsDefault,
+    /// `amqp-default-user` is not a valid name.
+    AmqpUserHasSpaces,
+    /// Other machines could connect to this address without a password.
+    Unprotected(IpAddr),
+}
+
+impl fmt::Display for LoadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LoadError::TwoSources => f.write_str("define users in `aclfile` or in `users`, not in both"),
+            LoadError::CannotCreate(path, source) => write!(f, "Error loading ACLs, creating file '{path}': {source}"),
+            LoadError::CannotRead(path, source) => write!(f, "Error loading ACLs, opening file '{path}': {source}"),
+            LoadError::InvalidLine(problem) => f.write_str(problem),
+            LoadError::AmqpUserIsDefault => {
+                f.write_str("`amqp-default-user` cannot set the password of the user `default`; use `requirepass`")
+            }
+            LoadError::AmqpUserHasSpaces => f.write_str("`amqp-default-user` must not contain spaces"),
+            LoadError::Unprotected(address) => write!(
+                f,
+                "refusing to serve {address} while the user `default` needs no password: other machines can reach \
+                 it; set a password or disable the user, or pass --allow-unprotected if the network is trusted"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for LoadError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            LoadError::CannotCreate(_, source) => Some(source),
+            LoadError::CannotRead(_, source) => Some(source),
+            _ => None,
+        }
+    }
+}
+
 /// Loads all users.
-///
-/// # Errors
-/// A sentence that names the wrong line.
-pub fn load(settings: &Settings) -> Result<Users, String> {
+pub fn load(settings: &Settings) -> Result<Users, LoadError> {
     let password = settings.password().unwrap_or_default();
     let users = Users::new(table(), password.as_bytes());
     if let Some(named) = named_users(settings)? {
@@ -46,10 +94,7 @@ pub fn load(settings: &Settings) -> Result<Users, String> {
         );
     }
     match settings.exposed_address() {
-        Some(address) if users.default_is_open() => Err(format!(
-            "refusing to serve {address} while the user `default` needs no password: other machines can reach \
-             it; set a password or disable the user, or pass --allow-unprotected if the network is trusted"
-        )),
+        Some(address) if users.default_is_open() => Err(LoadError::Unprotected(address)),
         _ => Ok(users),
     }
 }
@@ -103,7 +148,7 @@ pub fn warn_at_startup(server: &Server) {
 ///
 /// # Errors
 /// As [`load`].
-pub(crate) fn configured_rows(settings: &Settings, all_channels: bool) -> Result<Rows, String> {
+pub(crate) fn configured_rows(settings: &Settings, all_channels: bool) -> Result<Rows, LoadError> {
     let password = settings.password().unwrap_or_default();
     let named = parse_configured(settings, all_channels)?.unwrap_or_default();
     let lists_default = named.iter().any(|(name, _)| name == b"default");
@@ -135,13 +180,13 @@ fn amqp_default_user(settings: &Settings) -> Option<(String, String)> {
 
 /// Adds the user of `amqp-default-user`. As in RabbitMQ, a user that is already defined stays as it is. Returns a
 /// message for the log.
-fn add_amqp_default_user(users: &Users, settings: &Settings) -> Result<Option<String>, String> {
+fn add_amqp_default_user(users: &Users, settings: &Settings) -> Result<Option<String>, LoadError> {
     let Some((name, password)) = amqp_default_user(settings) else { return Ok(None) };
     if name == "default" && users.default_is_open() {
-        return Err("`amqp-default-user` cannot set the password of the user `default`; use `requirepass`".to_owned());
+        return Err(LoadError::AmqpUserIsDefault);
     }
     if name.contains(|letter: char| letter.is_whitespace() || letter == '\0') {
-        return Err("`amqp-default-user` must not contain spaces".to_owned());
+        return Err(LoadError::AmqpUserHasSpaces);
     }
     if users.find(name.as_bytes()).is_some() {
         return Ok(None);
@@ -165,46 +210,45 @@ pub(crate) fn allows_all_channels(settings: &Settings) -> bool {
     settings.text(SettingId::of("acl-pubsub-default")) == "allchannels"
 }
 
-fn named_users(settings: &Settings) -> Result<Option<Vec<NamedUser>>, String> {
+fn named_users(settings: &Settings) -> Result<Option<Vec<NamedUser>>, LoadError> {
     parse_configured(settings, allows_all_channels(settings))
 }
 
-fn parse_configured(settings: &Settings, all_channels: bool) -> Result<Option<Vec<NamedUser>>, String> {
+fn parse_configured(settings: &Settings, all_channels: bool) -> Result<Option<Vec<NamedUser>>, LoadError> {
     let defaults = Defaults { table: table(), all_channels };
     let (file, lines) = (settings.text(ACLFILE), settings.text(USERS));
     match (file.is_empty(), lines.is_empty()) {
         (true, true) => Ok(None),
-        (false, false) => Err("define users in `aclfile` or in `users`, not in both".to_owned()),
+        (false, false) => Err(LoadError::TwoSources),
         (false, true) => {
             // With data there, a missing file is a mistake that would open the server.
             if !data_dir::holds_data(&settings.data_dir()) {
                 create_if_missing(&file)?;
             }
-            parse_users_for_log(&file, &read(&file)?, defaults).map(Some)
+            parse_users_for_log(&file, &read(&file)?, defaults).map(Some).map_err(LoadError::InvalidLine)
         }
         (true, false) => {
             warn_of_unknown_commands("users", &lines);
-            parse_users_for_log("users", &as_file(&lines), defaults).map(Some)
+            parse_users_for_log("users", &as_file(&lines), defaults).map(Some).map_err(LoadError::InvalidLine)
         }
     }
 }
 
 /// A server without data begins with an empty file, which ACL SAVE fills. Only this user can read it: it will have hashes of passwords.
-fn create_if_missing(path: &str) -> Result<(), String> {
+fn create_if_missing(path: &str) -> Result<(), LoadError> {
     match std::fs::File::options().write(true).create_new(true).mode(0o600).open(path) {
         Ok(_) => {
             tracing::warn!("{path} did not exist: it was created, without users");
             Ok(())
         }
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        Err(error) => Err(format!("Error loading ACLs, creating file '{path}': {error}")),
+        Err(error) => Err(LoadError::CannotCreate(path.to_owned(), error)),
     }
 }
 
 /// Reads the file at `path`. Rules that have no effect here are logged.
-pub fn read(path: &str) -> Result<String, String> {
-    let text = text_file::read(path.as_ref())
-        .map_err(|error| format!("Error loading ACLs, opening file '{path}': {error}"))?;
+pub fn read(path: &str) -> Result<String, LoadError> {
+    let text = text_file::read(path.as_ref()).map_err(|error| LoadError::CannotRead(path.to_owned(), error))?;
     warn_of_unknown_commands(path, &text);
     Ok(text)
 }
@@ -264,7 +308,7 @@ mod tests {
     }
 
     fn refused(flags: &[(&str, &str)]) -> String {
-        load(&with_flags(flags)).expect_err("an error")
+        load(&with_flags(flags)).expect_err("an error").to_string()
     }
 
     #[test]

@@ -31,7 +31,7 @@ use engine::acl::{Account, split_vhost};
 use engine::shards::Goal;
 use parking_lot::{Mutex, RwLock};
 use service::Server;
-use service::executor::{BoxFuture, Executor, OrEnded};
+use service::executor::{BoxFuture, ErrorReply, Executor, OrEnded};
 use service::protocol::{Accepted, LeaderEpoch, Protocol, Relayed};
 use service::socket::End;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -273,8 +273,10 @@ impl Protocol for Broker {
         self.vhost(vhost).map_or(0, |vhost| crate::quotas::queue_count(&vhost))
     }
 
-    fn check_goal(self: Arc<Self>, db: DbId, goal: Goal) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(async move { if goal == Goal::Detached { Ok(()) } else { self.ensure_unused(db).await } })
+    fn check_goal(self: Arc<Self>, db: DbId, goal: Goal) -> BoxFuture<'static, Result<(), ErrorReply>> {
+        Box::pin(async move {
+            if goal == Goal::Detached { Ok(()) } else { self.ensure_unused(db).await.map_err(ErrorReply::new) }
+        })
     }
 }
 

@@ -300,7 +300,7 @@ impl AmqpConnection {
         let AmqpConnection { mut executor, peer: Peer::Client(socket, _), .. } = self else { return };
         if let Err(refused) = forward_to_shard(&mut executor, *socket, (Port::Amqp, db), replayed).await {
             let ((mut socket, reason), mut out) = (*refused, Vec::new());
-            let Refusal { code, text } = Refusal::connection_forced(reason);
+            let Refusal { code, text } = Refusal::connection_forced(reason.to_string());
             amqp::write_method(&mut out, 0, &Method::Close { code, text: text.as_bytes(), class: 10, method: 40 });
             // The connection ends in either case.
             _ = socket.send(&out, CLIENT_MIN_RATE).await;

@@ -45,7 +45,7 @@ impl Broker {
                     Ok([high, low]) => searched |= u16::from_be_bytes([*high, *low]),
                     Ok(_) => failure = Some("a shard has sent a malformed answer".to_owned()),
                     Err(_) if self.server.database_kinds().is_spread(asked_db) => {}
-                    Err(reason) => failure = Some(reason.clone()),
+                    Err(reason) => failure = Some(reason.to_string()),
                 }
             }
             if let Some(reason) = failure {

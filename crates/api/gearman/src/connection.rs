@@ -137,7 +137,7 @@ impl GearmanConnection {
         if let Err(refused) = forward_to_shard(&mut executor, socket, (Port::Gearman, DB), input).await {
             let (mut socket, reason) = *refused;
             // The connection ends in either case.
-            _ = socket.send(&first_refusal(sends_packets, "SERVER_ERROR", &reason), CLIENT_MIN_RATE).await;
+            _ = socket.send(&first_refusal(sends_packets, "SERVER_ERROR", &reason.to_string()), CLIENT_MIN_RATE).await;
             socket.close().await;
         }
     }

@@ -19,7 +19,7 @@ use clients::feed::FEED_BYTES_MAX;
 use config::Port;
 use engine::shards::Goal;
 use parking_lot::Mutex;
-use service::executor::{BoxFuture, CallError, CommitToken, Executor};
+use service::executor::{BoxFuture, CallError, CommitToken, ErrorReply, Executor};
 use service::protocol::{Accepted, Protocol};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -140,12 +140,12 @@ impl Protocol for Gearman {
         Box::pin(GearmanConnection::new(self, accepted).serve())
     }
 
-    fn check_goal(self: Arc<Self>, db: DbId, goal: Goal) -> BoxFuture<'static, Result<(), String>> {
+    fn check_goal(self: Arc<Self>, db: DbId, goal: Goal) -> BoxFuture<'static, Result<(), ErrorReply>> {
         let is_refused =
             db == DB && goal != Goal::Detached && self.workers.lock().values().any(|worker| worker.is_admitted);
         let refusal =
             "ERR gearman clients are connected, and they cannot use database 0 once it is spread. Detach it instead";
-        Box::pin(std::future::ready(if is_refused { Err(refusal.to_owned()) } else { Ok(()) }))
+        Box::pin(std::future::ready(if is_refused { Err(ErrorReply::new(refusal)) } else { Ok(()) }))
     }
 }
 

@@ -85,7 +85,7 @@ use api_amqp::Broker;
 use base::DbId;
 use config::Port;
 use engine::shards::Goal;
-use service::executor::BoxFuture;
+use service::executor::{BoxFuture, ErrorReply};
 use service::protocol::{Accepted, Protocol};
 use std::sync::Arc;
 
@@ -132,8 +132,8 @@ impl Protocol for Http {
         Box::pin(std::future::ready(()))
     }
 
-    fn check_goal(self: Arc<Self>, db: DbId, _: Goal) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(async move { self.extension.check_goal(db).await })
+    fn check_goal(self: Arc<Self>, db: DbId, _: Goal) -> BoxFuture<'static, Result<(), ErrorReply>> {
+        Box::pin(async move { self.extension.check_goal(db).await.map_err(ErrorReply::new) })
     }
 }
 

@@ -14,7 +14,7 @@ use node::Node;
 use node::cluster::Cluster;
 use replication::{Change, MemberId, MemberStatus};
 use service::Server;
-use service::hooks::Changed;
+use service::hooks::{Changed, InvitationError};
 use service::readiness::SUSPECT_AFTER;
 use std::fs;
 use std::sync::Arc;
@@ -25,15 +25,12 @@ const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 /// Longest time until a majority of the members has heard of a removal.
 const REMOVAL_ACK_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The command that starts a new member. The error is a text for the client.
-///
-/// # Errors
-/// The secret cannot be read.
-pub fn invitation(node: &Node, settings: &Settings) -> Result<String, String> {
-    let view = view(node, settings).ok_or("this node does not belong to a cluster")?;
-    let secret = fs::read_to_string(settings.data_dir().join(SECRET_FILE))
-        .map_err(|error| format!("the cluster's secret cannot be read: {error}"))?;
-    let me = view.member(view.me).ok_or("this node was removed from its cluster")?;
+/// The command that starts a new member.
+pub fn invitation(node: &Node, settings: &Settings) -> Result<String, InvitationError> {
+    let view = view(node, settings).ok_or(InvitationError::NoCluster)?;
+    let secret =
+        fs::read_to_string(settings.data_dir().join(SECRET_FILE)).map_err(InvitationError::SecretUnreadable)?;
+    let me = view.member(view.me).ok_or(InvitationError::Removed)?;
     Ok(join_command(settings, &me.host, me.cluster_port, secret.trim()))
 }
 

@@ -22,12 +22,14 @@ use crate::member::gossip::GossipState;
 use crate::verify;
 use engine::acl::catalog::{Edit, Edited};
 use engine::cluster::{ClusterChange, ClusterView};
+use futures_util::TryFutureExt;
 use net::future::BoxFuture;
 use node::manifest::Features;
 use service::Server;
-use service::catalog::Caller;
+use service::catalog::{Caller, CatalogError};
+use service::executor::ErrorReply;
 use service::forwarding::client::ForwardedClient;
-use service::hooks::{Changed, ClusterAdmin, ClusterReport};
+use service::hooks::{Changed, ClusterAdmin, ClusterReport, InvitationError};
 use std::sync::Arc;
 use wire::reply::{Protocol, Reply};
 
@@ -39,12 +41,12 @@ impl ClusterAdmin for Admin {
         GossipState::of(server).view(&server.node, &server.settings)
     }
 
-    fn invitation(&self, server: &Server) -> Result<String, String> {
+    fn invitation(&self, server: &Server) -> Result<String, InvitationError> {
         changes::invitation(&server.node, &server.settings)
     }
 
-    fn change<'f>(&self, server: &'f Arc<Server>, change: ClusterChange) -> BoxFuture<'f, Result<Changed, String>> {
-        Box::pin(changes::change(server, change))
+    fn change<'f>(&self, server: &'f Arc<Server>, change: ClusterChange) -> BoxFuture<'f, Result<Changed, ErrorReply>> {
+        Box::pin(changes::change(server, change).map_err(ErrorReply::new))
     }
 
     fn promote<'f>(
@@ -52,8 +54,8 @@ impl ClusterAdmin for Admin {
         server: &'f Server,
         client: &'f ForwardedClient,
         is_forced: bool,
-    ) -> BoxFuture<'f, Result<(), String>> {
-        Box::pin(promotion::promote(server, client, is_forced))
+    ) -> BoxFuture<'f, Result<(), ErrorReply>> {
+        Box::pin(promotion::promote(server, client, is_forced).map_err(ErrorReply::new))
     }
 
     fn report<'f>(
@@ -61,7 +63,7 @@ impl ClusterAdmin for Admin {
         server: &'f Arc<Server>,
         report: ClusterReport,
         protocol: Protocol,
-    ) -> BoxFuture<'f, Result<Vec<u8>, String>> {
+    ) -> BoxFuture<'f, Result<Vec<u8>, ErrorReply>> {
         Box::pin(async move {
             let mut out = Vec::new();
             let reply = &mut Reply::new(&mut out, protocol);
@@ -69,7 +71,7 @@ impl ClusterAdmin for Admin {
                 ClusterReport::Blobs => Placer::of(server).report(server).await.write(reply),
                 ClusterReport::Features => upgrade::status(server).await.write(reply),
                 ClusterReport::Verify { runs_now } => {
-                    match (verify::report(server, runs_now).await?, &server.node.cluster) {
+                    match (verify::report(server, runs_now).await.map_err(ErrorReply::new)?, &server.node.cluster) {
                         (Some(report), Some(cluster)) => report.write(&cluster.members(), reply),
                         _ => reply.null(),
                     }
@@ -88,7 +90,7 @@ impl ClusterAdmin for Admin {
         server: &'f Arc<Server>,
         caller: Option<&'f Caller>,
         edit: &'f Edit,
-    ) -> BoxFuture<'f, Result<Edited, String>> {
+    ) -> BoxFuture<'f, Result<Edited, CatalogError>> {
         Box::pin(catalog::submit(server, caller, edit))
     }
 }

@@ -95,7 +95,7 @@ pub(crate) async fn upgrade(
         let enable = Change::Enable { features: features.bits(), next_id: members.next_id() };
         copy::change_members(node, enable).await.map_err(refused)?;
         if users.is_some() {
-            catalog::activate(server).await?;
+            catalog::activate(server).await.map_err(|error| error.to_string())?;
         }
     }
     Ok(Changed::Done)

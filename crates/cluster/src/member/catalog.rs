@@ -24,8 +24,7 @@ use replication::MemberId;
 use service::Server;
 use service::catalog::file::{put_changes, put_rows, read_changes, read_rows};
 use service::catalog::settings::{self, SHARD_COPIES};
-use service::catalog::{Caller, EditorGuard, Failure, NO_CLIENT};
-use service::executor::NO_LEADER;
+use service::catalog::{Caller, CatalogError, EditorGuard, NO_CLIENT};
 use service::readiness::has_quorum;
 use std::collections::BTreeMap;
 use std::io;
@@ -96,8 +95,8 @@ async fn exchange(mut stream: Stream, message: &[u8], time_max: Duration) -> io:
     timeout(time_max, exchanged).await?
 }
 
-/// Refuses an edit that would lock a user out of a member with an earlier release. The error is a reply.
-async fn ensure_readable(server: &Server, edit: &Edit, rows: &Rows) -> Result<(), String> {
+/// Refuses an edit that would lock a user out of a member with an earlier release.
+async fn ensure_readable(server: &Server, edit: &Edit, rows: &Rows) -> Result<(), CatalogError> {
     static WARNING: Once = Once::new();
     // The caller reports an edit that fails.
     let changes = server.changes_of(edit, rows).unwrap_or_default();
@@ -113,13 +112,13 @@ async fn ensure_readable(server: &Server, edit: &Edit, rows: &Rows) -> Result<()
                 tracing::warn!(%error, "the changes of this node's configured users apply only here for now");
             });
         }
-        return Err(refusal);
+        return Err(CatalogError::LocksOut(refusal));
     }
     Ok(())
 }
 
-/// Has the leader commit an edit, and returns when all ALIVE members enforce it. The error is a reply.
-pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: &Edit) -> Result<Edited, String> {
+/// Has the leader commit an edit, and returns when all ALIVE members enforce it.
+pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: &Edit) -> Result<Edited, CatalogError> {
     let begun = Instant::now();
     let (mut rows, client) = (server.committed_rows(), caller.map_or(NO_CLIENT, |caller| caller.id));
     while begun.elapsed() < LEADER_TIME_MAX {
@@ -127,8 +126,8 @@ pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: 
         match server.commit_rows(|rows| server.recheck(caller, edit).and_then(|()| server.changes_of(edit, rows))).await
         {
             Ok((rows, changes)) => return spread(server, &rows).await.map(|()| Edited::of(&changes, false)),
-            Err(Failure::Refused(error)) => return Err(error),
-            Err(Failure::NotLeader) => {}
+            Err(CatalogError::NotLeader) => {}
+            Err(error) => return Err(error),
         }
         let leader = server.node.cluster.as_ref().and_then(|cluster| cluster.leader().filter(|id| *id != cluster.me()));
         if let Some(leader) = leader
@@ -140,30 +139,33 @@ pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: 
             let changes = server.changes_of(edit, &rows);
             let mut message = [&[PROPOSE][..], &version(&rows).to_be_bytes(), &client.to_be_bytes()].concat();
             put_changes(&mut message, changes.as_ref().unwrap_or(&Changes::new()));
-            let unknown =
-                |error| format!("ERR the change may or may not be stored: the leader did not answer: {error}");
-            match exchange(stream, &message, LEADER_TIME_MAX + ANSWER_TIME_MAX).await.map_err(unknown)? {
+            match exchange(stream, &message, LEADER_TIME_MAX + ANSWER_TIME_MAX)
+                .await
+                .map_err(CatalogError::Unanswered)?
+            {
                 (STORED, closes) => {
                     let changes = changes?;
                     // The leader does not wait for this node unless it is ALIVE.
                     let (closes, committed) = closes.split_first().unwrap_or((&0, &[]));
                     server.accept_rows(Arc::new(
-                        read_rows(&mut Reader::new(committed)).map_err(malformed).map_err(unknown)?,
+                        read_rows(&mut Reader::new(committed)).map_err(malformed).map_err(CatalogError::Unanswered)?,
                     ));
                     return Ok(Edited::of(&changes, *closes != 0));
                 }
                 (ROWS, newer) => {
-                    rows = Arc::new(read_rows(&mut Reader::new(&newer)).map_err(malformed).map_err(unknown)?);
+                    rows = Arc::new(
+                        read_rows(&mut Reader::new(&newer)).map_err(malformed).map_err(CatalogError::Unanswered)?,
+                    );
                     server.accept_rows(Arc::clone(&rows));
                     continue;
                 }
                 (NOT_LEADER, _) => {}
-                (_, error) => return Err(String::from_utf8_lossy(&error).into_owned()),
+                (_, error) => return Err(CatalogError::RefusedByLeader(String::from_utf8_lossy(&error).into_owned())),
             }
         }
         sleep(RETRY_AFTER).await;
     }
-    Err(NO_LEADER.to_owned())
+    Err(CatalogError::NoLeader)
 }
 
 /// Has the leader commit what `edit` returns for its rows, and returns the result.
@@ -172,15 +174,15 @@ pub(crate) async fn change_rows(server: Arc<Server>, edit: impl Fn(&Rows) -> Cha
     while begun.elapsed() < CHANGE_TIME_MAX {
         match server.commit_rows(|rows| Ok(edit(rows))).await {
             Ok((rows, _)) => return Ok(rows),
-            Err(Failure::Refused(error)) => return Err(io::Error::other(error)),
-            Err(Failure::NotLeader) => {}
+            Err(CatalogError::NotLeader) => {}
+            Err(error) => return Err(io::Error::other(error)),
         }
         if let Some(rows) = propose(&server, &edit).await? {
             return Ok(rows);
         }
         sleep(RETRY_AFTER).await;
     }
-    Err(io::Error::other(NO_LEADER))
+    Err(io::Error::other(CatalogError::NoLeader))
 }
 
 /// One attempt of [`change_rows`] on a member that does not lead. Returns `None` if nothing was changed.
@@ -239,15 +241,15 @@ async fn answer_proposal(server: &Arc<Server>, expected: u64, client: u64, chang
         is_current = expected != 0 && expected == version(rows);
         Ok(if is_current { changes } else { Changes::new() })
     });
-    let refused = |error: String| [&[REFUSED][..], error.as_bytes()].concat();
+    let refused = |error: CatalogError| [&[REFUSED][..], error.to_string().as_bytes()].concat();
     match committed.await {
         Ok((rows, _)) if !is_current => with_rows(ROWS, &rows),
         Ok((rows, _)) => match spread(server, &rows).await {
             Ok(()) => [vec![STORED], with_rows(u8::from(editor.finish()), &rows)].concat(),
             Err(error) => refused(error),
         },
-        Err(Failure::NotLeader) => vec![NOT_LEADER],
-        Err(Failure::Refused(error)) => refused(error),
+        Err(CatalogError::NotLeader) => vec![NOT_LEADER],
+        Err(error) => refused(error),
     }
 }
 
@@ -263,14 +265,14 @@ fn lagging(server: &Server, wanted: u64) -> Vec<(u64, MemberState)> {
 }
 
 /// Sends committed rows to the members, and waits until each has confirmed them or is no longer ALIVE.
-pub(crate) async fn spread(server: &Arc<Server>, rows: &Rows) -> Result<(), String> {
+pub(crate) async fn spread(server: &Arc<Server>, rows: &Rows) -> Result<(), CatalogError> {
     let (wanted, begun) = (version(rows), Instant::now());
     let (mut pushes, mut asked) = (JoinSet::new(), Vec::new());
     loop {
         let lagging = lagging(server, wanted);
         if lagging.is_empty() || ANSWER_TIME_MAX < begun.elapsed() {
             return match lagging.iter().find(|(_, state)| *state == MemberState::Alive) {
-                Some((id, _)) => Err(format!("ERR the change is stored, but member {id} has not confirmed it yet")),
+                Some((id, _)) => Err(CatalogError::Unconfirmed(*id)),
                 None => Ok(()),
             };
         }
@@ -420,13 +422,13 @@ pub(crate) async fn store_initial_rows(server: &Server, rows: &Rows) -> Result<(
     };
     match server.commit_rows(replace).await {
         Ok(_) => Ok(()),
-        Err(Failure::NotLeader) => Err("another member leads now; try again".to_owned()),
-        Err(Failure::Refused(error)) => Err(error),
+        Err(CatalogError::NotLeader) => Err("another member leads now; try again".to_owned()),
+        Err(error) => Err(error.to_string()),
     }
 }
 
 /// Enforces the first catalog on all members.
-pub(crate) async fn activate(server: &Arc<Server>) -> Result<(), String> {
+pub(crate) async fn activate(server: &Arc<Server>) -> Result<(), CatalogError> {
     match server.commit_rows(|_| Ok(Changes::new())).await {
         Ok((rows, _)) => spread(server, &rows).await,
         // The next leader does it.

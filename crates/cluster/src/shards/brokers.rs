@@ -16,8 +16,10 @@ use engine::shards::Goal;
 use net::rpc::Kind;
 use placement::NodeId;
 use service::Server;
+use service::executor::ErrorReply;
+use service::hooks::ReachError;
 use service::shards::LEADER_WAIT_MAX;
-use service::shards::databases::{Topic, spread_refusal};
+use service::shards::databases::Topic;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -57,13 +59,14 @@ impl<'s> Search<'s> {
     }
 
     /// Waits before the next attempt. The error says why none follows.
-    pub(crate) async fn pause(&mut self) -> Result<(), String> {
-        let (shards, shard, db) = (self.shards, self.shard(), self.db.0);
+    pub(crate) async fn pause(&mut self) -> Result<(), ReachError> {
+        let shards = self.shards;
+        let shard = self.shard();
         if shards.kinds().is_spread(self.db) {
-            return Err(spread_refusal(self.db));
+            return Err(ReachError::Spread(self.db));
         }
         if (if shards.is_down(shard) { DOWN_WAIT_MAX } else { LEADER_WAIT_MAX }) < self.begun.elapsed() {
-            return Err(format!("shard {shard} (database {db}) has no leader"));
+            return Err(ReachError::NoLeader(shard, self.db));
         }
         let _ = timeout(RETRY_AFTER, self.changes.changed()).await; // Either ends the pause.
         Ok(())
@@ -77,14 +80,14 @@ impl ShardManager {
     }
 
     /// Has the leader of a database's shard answer a question, at most once.
-    pub(super) async fn ask_leader(&self, db: DbId, topic: Topic, body: &[u8]) -> Result<Vec<u8>, String> {
+    pub(super) async fn ask_leader(&self, db: DbId, topic: Topic, body: &[u8]) -> Result<Vec<u8>, ReachError> {
         let mut search = Search::new(self, db);
-        let lost = || format!("the leader of database {} did not answer; the outcome is unknown", db.0);
+        let lost = ReachError::Unanswered(db);
         loop {
             if let Some(server) = self.leading_server(db) {
                 // On its own task, so that it is completed if the caller is dropped.
                 let answered = tokio::spawn(answer_here(server, db, topic, body.to_vec()));
-                return answered.await.ok().flatten().ok_or_else(lost);
+                return answered.await.ok().flatten().ok_or(lost);
             }
             if let Some(node) = search.remote_leader()
                 && let Ok(coordinator) = self.coordinator()
@@ -94,14 +97,14 @@ impl ShardManager {
             {
                 let answer = loop {
                     match timeout(DIAL_TIME_MAX, request.answer()).await {
-                        Ok(answer) => break answer.map_err(|_| lost())?,
-                        Err(_) if SILENCE_MAX < self.silence_of(node) => return Err(lost()),
+                        Ok(answer) => break answer.map_err(|_| lost)?,
+                        Err(_) if SILENCE_MAX < self.silence_of(node) => return Err(lost),
                         Err(_) => {}
                     }
                 };
                 match answer.split_first() {
                     Some((1, body)) => return Ok(body.to_vec()),
-                    Some(_) => return Err(lost()),
+                    Some(_) => return Err(lost),
                     None => {}
                 }
             }
@@ -110,8 +113,8 @@ impl ShardManager {
     }
 }
 
-/// Refuses to spread a database of this shard that AMQP or gearman uses. The error is a reply.
-pub(super) async fn check_brokers(server: &Server, db: DbId) -> Result<(), String> {
+/// Refuses to spread a database of this shard that AMQP or gearman uses.
+pub(super) async fn check_brokers(server: &Server, db: DbId) -> Result<(), ErrorReply> {
     for protocol in [Port::Amqp, Port::Gearman].into_iter().filter_map(|port| server.protocol_of(port)) {
         protocol.check_goal(db, Goal::Spread(0)).await?;
     }
@@ -120,7 +123,9 @@ pub(super) async fn check_brokers(server: &Server, db: DbId) -> Result<(), Strin
 
 async fn answer_here(server: Arc<Server>, db: DbId, topic: Topic, body: Vec<u8>) -> Option<Vec<u8>> {
     match topic {
-        Topic::Spread => Some(check_brokers(&server, db).await.err().unwrap_or_default().into_bytes()),
+        Topic::Spread => {
+            Some(check_brokers(&server, db).await.map_or_else(|refusal| refusal.message().to_vec(), |()| Vec::new()))
+        }
         Topic::Amqp => server.protocol_of(Port::Amqp)?.answer(body).await,
         Topic::Management => server.protocol_of(Port::AmqpHttp)?.answer(body).await,
         Topic::Setting => server.answer_setting(&body),

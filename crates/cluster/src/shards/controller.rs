@@ -13,7 +13,7 @@ use node::manifest::Features;
 use parking_lot::Mutex;
 use placement::NodeId;
 use service::Server;
-use service::catalog::Failure;
+use service::catalog::CatalogError;
 use sharding::ShardMap;
 use sharding::controller::{Controller, Effect, Input, Task};
 use sharding::node_of;
@@ -36,18 +36,13 @@ struct Runner {
     logged: Arc<RepeatFilter>,
 }
 
-/// Commits a change of the map, and sends it to the other nodes. The error is a reply.
-pub(super) async fn edit_map(server: &Arc<Server>, edit: impl FnOnce(&mut ShardMap)) -> Result<(), String> {
-    match server.commit_rows(|rows| Ok(ShardMap::changes(rows, edit))).await {
-        Ok((rows, _)) => {
-            let server = Arc::clone(server);
-            // Nodes that miss it get it with the next check of the catalog.
-            net::tasks::spawn(async move { drop(crate::member::catalog::spread(&server, &rows).await) });
-            Ok(())
-        }
-        Err(Failure::NotLeader) => Err("TRYAGAIN the leader is changing".to_owned()),
-        Err(Failure::Refused(error)) => Err(error),
-    }
+/// Commits a change of the map, and sends it to the other nodes.
+pub(super) async fn edit_map(server: &Arc<Server>, edit: impl FnOnce(&mut ShardMap)) -> Result<(), CatalogError> {
+    let (rows, _) = server.commit_rows(|rows| Ok(ShardMap::changes(rows, edit))).await?;
+    let server = Arc::clone(server);
+    // Nodes that miss it get it with the next check of the catalog.
+    net::tasks::spawn(async move { drop(crate::member::catalog::spread(&server, &rows).await) });
+    Ok(())
 }
 
 /// Runs until the server stops.
@@ -121,7 +116,9 @@ impl Runner {
         }
         let progress = match task.effect() {
             Effect::Step(shard, step) => ShardManager::of(server).take_step(shard, &step).await,
-            Effect::Edit(edit) => edit_map(server, edit).await.map_or_else(Progress::Open, |()| Progress::Done),
+            Effect::Edit(edit) => {
+                edit_map(server, edit).await.map_or_else(|error| Progress::Open(error.to_string()), |()| Progress::Done)
+            }
         };
         match task {
             Task::Change(decision, _) => {

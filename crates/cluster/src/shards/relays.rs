@@ -11,13 +11,14 @@ use super::to_shard::{RELAYED, offer};
 use base::DbId;
 use service::Server;
 use service::forwarding::client::{ClientProtocol, ForwardedClient};
+use service::hooks::ReachError;
 use service::protocol::Leader;
 use std::sync::Arc;
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
 /// Implements [`Router::reach_leader`](service::hooks::Router::reach_leader).
-pub(super) async fn reach_leader(main: &Arc<Server>, db: DbId, login: &ForwardedClient) -> Result<Leader, String> {
+pub(super) async fn reach_leader(main: &Arc<Server>, db: DbId, login: &ForwardedClient) -> Result<Leader, ReachError> {
     let shards = ShardManager::of(main);
     let state = login.encode(ClientProtocol::Amqp);
     let mut search = Search::new(shards, db);
@@ -40,7 +41,7 @@ pub(super) async fn reach_leader(main: &Arc<Server>, db: DbId, login: &Forwarded
                 () = &mut replaced => None,
             };
             match opened {
-                Some((0, _)) => return Err("max number of clients reached".to_owned()),
+                Some((0, _)) => return Err(ReachError::TooManyClients),
                 Some((_, stream)) => return Ok(Leader::Remote { link: Box::new(stream), replaced }),
                 None => {}
             }

@@ -149,7 +149,7 @@ pub(crate) async fn request(server: &Arc<Server>, ShardRequest { db, goal, mode 
             map.goals.remove(&db);
             map.goals.extend(present.map(|goal| (db, goal)));
         };
-        return edit_map(server, withdraw).await;
+        return edit_map(server, withdraw).await.map_err(|error| error.to_string());
     }
     let accepted = map.goals.get(&db).copied().or(present);
     let is_new = match (accepted, present, goal) {
@@ -176,14 +176,14 @@ pub(crate) async fn request(server: &Arc<Server>, ShardRequest { db, goal, mode 
                 map.trials.remove(&db);
                 map.goals.insert(db, goal);
             };
-            edit_map(server, commit).await?;
+            edit_map(server, commit).await.map_err(|error| error.to_string())?;
             // Clients are refused from now on, but one may have come since the first check.
             if is_new && let Err(refusal) = check_users(server, db, goal).await {
                 let restore = |map: &mut ShardMap| {
                     map.goals.remove(&db);
                     map.goals.extend(accepted.map(|goal| (db, goal)));
                 };
-                return edit_map(server, restore).await.and(Err(refusal));
+                return edit_map(server, restore).await.map_err(|error| error.to_string()).and(Err(refusal));
             }
             Ok(())
         }
@@ -193,7 +193,7 @@ pub(crate) async fn request(server: &Arc<Server>, ShardRequest { db, goal, mode 
 /// Returns when the leader of the database counts, so that the commands that follow are counted.
 async fn begin_trial(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), String> {
     let tried = if goal == Goal::Detached { goal } else { Goal::Spread(0) };
-    edit_map(server, |map| _ = map.trials.insert(db, tried)).await?;
+    edit_map(server, |map| _ = map.trials.insert(db, tried)).await.map_err(|error| error.to_string())?;
     let begun = Instant::now();
     while ShardManager::of(server).trial_count(db).is_none() && begun.elapsed() < TRIAL_START_MAX {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -210,7 +210,7 @@ async fn check_allowed(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(),
         return Err("ERR a spread database needs at least two `partitions`".to_owned());
     }
     for protocol in server.protocols() {
-        protocol.check_goal(db, goal).await?;
+        protocol.check_goal(db, goal).await.map_err(|error| error.to_string())?;
     }
     check_users(server, db, goal).await
 }

@@ -17,7 +17,7 @@ use service::Server;
 use service::executor::Executor;
 use service::forwarding::ForwardResult;
 use service::forwarding::client::ForwardedClient;
-use service::hooks::Router;
+use service::hooks::{ReachError, Router};
 use service::protocol::Leader;
 use service::shards::databases::Topic;
 use service::socket::Socket;
@@ -118,7 +118,7 @@ impl Router for ShardManager {
         socket: Socket,
         target: (Port, DbId),
         input: Vec<u8>,
-    ) -> BoxFuture<'f, Result<(), Box<(Socket, String)>>> {
+    ) -> BoxFuture<'f, Result<(), Box<(Socket, ReachError)>>> {
         Box::pin(to_shard::forward_to_shard(executor, socket, target, input))
     }
 
@@ -127,7 +127,7 @@ impl Router for ShardManager {
         main: &'f Arc<Server>,
         db: DbId,
         login: &'f ForwardedClient,
-    ) -> BoxFuture<'f, Result<Leader, String>> {
+    ) -> BoxFuture<'f, Result<Leader, ReachError>> {
         Box::pin(super::relays::reach_leader(main, db, login))
     }
 
@@ -139,7 +139,7 @@ impl Router for ShardManager {
         Box::pin(super::roll_call::has_restarted(server))
     }
 
-    fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, String>> {
+    fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, ReachError>> {
         Box::pin(ShardManager::ask_leader(self, db, topic, body))
     }
 

@@ -189,7 +189,9 @@ async fn check_users(parent: &Arc<Server>, share: Share) -> io::Result<()> {
         run_blocking(move || ensure_not_notified(&server, db).map_err(failed)).await?;
     }
     if share.is_spread {
-        timeout(HOLD_TIME_MAX, super::brokers::check_brokers(parent, db)).await?.map_err(failed)?;
+        timeout(HOLD_TIME_MAX, super::brokers::check_brokers(parent, db))
+            .await?
+            .map_err(|reply| failed(reply.to_string()))?;
     }
     Ok(())
 }

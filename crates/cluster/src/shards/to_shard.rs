@@ -17,6 +17,7 @@ use replication::MemberId;
 use service::Server;
 use service::executor::Executor;
 use service::forwarding::client::{ClientProtocol, ForwardedClient};
+use service::hooks::ReachError;
 use service::protocol::{Accepted, LeaderEpoch, Relayed};
 use service::socket::Socket;
 use std::io;
@@ -36,10 +37,10 @@ pub async fn forward_to_shard(
     mut socket: Socket,
     (port, db): (Port, DbId),
     mut input: Vec<u8>,
-) -> Result<(), Box<(Socket, String)>> {
+) -> Result<(), Box<(Socket, ReachError)>> {
     let (server, client) = (Arc::clone(&executor.server), Arc::clone(&socket.client));
     if HOPS_MAX <= executor.session.hops {
-        return Err(Box::new((socket, format!("the leader of database {} keeps changing", db.0))));
+        return Err(Box::new((socket, ReachError::TooManyHops(db))));
     }
     socket.take_read_ahead(&mut input, usize::MAX);
     let protocol = ClientProtocol::of(port);

@@ -30,7 +30,7 @@ use engine::acl::catalog::Changes;
 use env::{Entropy, RealEntropy};
 use node::manifest::Features;
 use service::Server;
-use service::catalog::Failure;
+use service::catalog::CatalogError;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -170,8 +170,8 @@ pub(super) fn keep_backups(server: &Server, stream: u128) -> Result<(), Error> {
 fn commit(server: &Server, runtime: &Handle, history: [u8; 16]) -> Result<(), Error> {
     match runtime.block_on(server.commit_rows(|_| Ok(Changes::from([(ROW.to_vec(), Some(history.to_vec()))])))) {
         Ok(_) => Ok(()),
-        Err(Failure::NotLeader) => Err(Error::Refused("the leader has changed".to_owned())),
-        Err(Failure::Refused(why)) => Err(Error::Refused(format!("cannot record the history in the catalog: {why}"))),
+        Err(CatalogError::NotLeader) => Err(Error::Refused("the leader has changed".to_owned())),
+        Err(why) => Err(Error::Refused(format!("cannot record the history in the catalog: {why}"))),
     }
 }
 

@@ -145,7 +145,7 @@ impl<'c> Connection<'c> {
             return Ok(());
         }
         if let Value::Bulk(nodes) = self.query(&[b"CLUSTER", b"NODES"])? {
-            return ensure_all_slots(&String::from_utf8_lossy(&nodes)).map_err(Stop::Failed);
+            return ensure_all_slots(&String::from_utf8_lossy(&nodes)).map_err(|error| Stop::Failed(error.to_string()));
         }
         tracing::warn!(
             "the primary is a node of a Redis Cluster, and may have only a part of its keys; give `masteruser` the \

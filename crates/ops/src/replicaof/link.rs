@@ -293,7 +293,7 @@ impl PrimaryConnection<'_> {
         let mut write = Write::begin(self.server, Some(CATALOG_PARTITION), &mut spare).ok_or(Stop::Canceled)?;
         let listed = self.server.list_role(&mut write.tx, role());
         write.commit();
-        listed.map_err(Stop::Broken)?;
+        listed.map_err(|error| Stop::Broken(error.to_string()))?;
         self.await_members();
         Ok(())
     }
@@ -349,7 +349,7 @@ impl PrimaryConnection<'_> {
         let role = role_of(state.row.upstream.as_ref());
         drop(state);
         if let Err(error) = self.server.list_role(tx, role) {
-            tracing::debug!(error, "cannot put the role into the catalog; will retry");
+            tracing::debug!(error = error.to_string(), "cannot put the role into the catalog; will retry");
         }
     }
 

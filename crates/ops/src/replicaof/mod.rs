@@ -215,7 +215,7 @@ impl ReplicaOf {
         if !node.journal.has_reserve(ROW_BYTES_MAX) {
             return Err(Shortage::of_journal(&node.journal).reply().to_owned());
         }
-        server.list_role(tx, role_of(upstream.as_ref()))?;
+        server.list_role(tx, role_of(upstream.as_ref())).map_err(|error| error.to_string())?;
         let mut state = self.state.lock();
         match (&upstream, &state.progress.error) {
             (Some(upstream), _) => {
@@ -288,12 +288,12 @@ pub(crate) async fn change_everywhere(
     let keeps_keys = matches!(change, RoleChange::Follow { replaces: false, .. }) && server.has_wide_transactions();
     let must_be_empty = keeps_keys && replica.role() == Role::Primary;
     let status = commit(change, keeps_keys && shards::has_keys(server).await?).await?;
-    let spread = server.spread_catalog().await;
+    let spread = server.spread_catalog().await.map_err(|error| error.to_string());
     // The other shards have taken writes until now.
     let refusal = if must_be_empty { shards::has_keys(server).await } else { Ok(false) };
     if let Some(refusal) = refusal.map_or_else(Some, |has_keys| has_keys.then(|| HAS_DATA.to_owned())) {
         commit(RoleChange::Promote { is_forced: true }, true).await?;
-        return server.spread_catalog().await.and(Err(refusal));
+        return server.spread_catalog().await.map_err(|error| error.to_string()).and(Err(refusal));
     }
     spread.map(|()| status)
 }

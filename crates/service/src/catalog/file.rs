@@ -12,9 +12,10 @@ use base::checksum::crc32c;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use engine::acl::catalog::{Changes, Rows};
+use std::fmt;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const NAME: &str = "CATALOG";
 const MAGIC: &[u8] = b"LRDRCAT1";
@@ -26,6 +27,38 @@ pub(super) struct Saved {
     pub(super) configured: Rows,
     /// A member's newest committed catalog.
     pub(super) committed: Rows,
+}
+
+/// Why the file at a path cannot be used.
+#[derive(Debug)]
+pub enum FileError {
+    /// The system refuses to read it.
+    Unreadable(PathBuf, io::Error),
+    /// Its checksum or its layout is wrong.
+    Damaged(PathBuf),
+}
+
+impl fmt::Display for FileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FileError::Unreadable(path, source) => write!(f, "cannot read {}: {source}", path.display()),
+            FileError::Damaged(path) => write!(
+                f,
+                "{} is damaged; remove it, because the journal or the other members have the users. A single node then \
+                 reverts to its configured password, and its configured users lose the changes made by commands",
+                path.display()
+            ),
+        }
+    }
+}
+
+impl std::error::Error for FileError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            FileError::Unreadable(_, source) => Some(source),
+            FileError::Damaged(..) => None,
+        }
+    }
 }
 
 fn put<'r>(out: &mut Vec<u8>, rows: impl ExactSizeIterator<Item = (&'r Vec<u8>, Option<&'r Vec<u8>>)>) {
@@ -62,12 +95,12 @@ pub fn read_rows(reader: &mut Reader<'_>) -> Result<Rows, Truncated> {
     read_changes(reader)?.into_iter().map(|(name, value)| Ok((name, value.ok_or(Truncated)?))).collect()
 }
 
-/// Reads the file, if there is one. The error is a sentence for the operator.
-pub(super) fn read(data_dir: &Path) -> Result<Option<Saved>, String> {
+/// Reads the file, if there is one.
+pub(super) fn read(data_dir: &Path) -> Result<Option<Saved>, FileError> {
     let path = data_dir.join(NAME);
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => read.map_err(|error| format!("cannot read {}: {error}", path.display()))?,
+        read => read.map_err(|error| FileError::Unreadable(path.clone(), error))?,
     };
     let decode = || {
         let (covered, crc) = bytes.split_last_chunk::<4>()?;
@@ -75,13 +108,7 @@ pub(super) fn read(data_dir: &Path) -> Result<Option<Saved>, String> {
         let (cluster, configured) = (reader.array().ok()?, read_rows(&mut reader).ok()?);
         Some(Saved { cluster, configured, committed: read_rows(&mut reader).ok()? })
     };
-    decode().map(Some).ok_or_else(|| {
-        format!(
-            "{} is damaged; remove it, because the journal or the other members have the users. A single node then \
-             reverts to its configured password, and its configured users lose the changes made by commands",
-            path.display()
-        )
-    })
+    decode().map(Some).ok_or(FileError::Damaged(path))
 }
 
 /// Replaces the file atomically and durably.

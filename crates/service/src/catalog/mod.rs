@@ -14,9 +14,12 @@
 //! - Changes of the configuration are enforced from the start, before they are committed.
 //! - The partition of the catalog is locked before `State`.
 
+mod error;
 pub mod file;
 pub mod new_rules;
 pub mod settings;
+
+pub use self::error::{CatalogError, StartError};
 
 use crate::Server;
 use crate::role::{ROLE_ROW, row_value};
@@ -118,14 +121,6 @@ pub struct Caller {
     pub(crate) client: Arc<Client>,
 }
 
-/// Why changes were not stored.
-pub enum Failure {
-    /// This node does not lead. Nothing was changed.
-    NotLeader,
-    /// An error reply.
-    Refused(String),
-}
-
 /// Keeps a client's connection open while it waits for an edit that may remove its user.
 pub struct EditorGuard<'h>(&'h Server, u64);
 
@@ -148,10 +143,6 @@ impl Drop for EditorGuard<'_> {
             self.0.clients().kill(self.1);
         }
     }
-}
-
-fn unreadable(error: impl std::fmt::Display) -> String {
-    format!("ERR the users cannot be read from the journal: {error}")
 }
 
 impl Server {
@@ -187,20 +178,20 @@ impl Server {
     }
 
     /// The changes that `edit` makes to `rows`.
-    pub fn changes_of(&self, edit: &Edit, rows: &Rows) -> Result<Changes, String> {
+    pub fn changes_of(&self, edit: &Edit, rows: &Rows) -> Result<Changes, CatalogError> {
         let now = self.time();
-        edit.changes(table(), rows, self.origin(&self.process.catalog.state.lock()), now)
+        edit.changes(table(), rows, self.origin(&self.process.catalog.state.lock()), now).map_err(CatalogError::Invalid)
     }
 
     /// Checks the caller against the users in memory, which may be newer than those that admitted its command.
-    pub fn recheck(&self, caller: Option<&Caller>, edit: &Edit) -> Result<(), String> {
+    pub fn recheck(&self, caller: Option<&Caller>, edit: &Edit) -> Result<(), CatalogError> {
         let Some(caller) = caller else { return Ok(()) };
         let state = self.process.catalog.state.lock();
         let is_valid = state.editors.get(&caller.id).is_none_or(|login| *login == Login::Valid);
         if is_valid && !caller.client.was_killed() && edit.is_permitted(table(), &caller.account.user()) {
             return Ok(());
         }
-        Err("NOPERM the user of this connection was changed or deleted before the command could run".to_owned())
+        Err(CatalogError::CallerRevoked)
     }
 
     /// Records whether this node has the rows of the present leader.
@@ -299,14 +290,15 @@ impl Server {
         drop(self.save(&mut state));
     }
 
-    fn stored_version(&self, partition: &Partition) -> Result<u64, String> {
-        let digits = keyspace::tx::catalog::row(partition, &self.node.journal, VERSION).map_err(unreadable)?;
+    fn stored_version(&self, partition: &Partition) -> Result<u64, CatalogError> {
+        let digits =
+            keyspace::tx::catalog::row(partition, &self.node.journal, VERSION).map_err(CatalogError::Unreadable)?;
         Ok(digits.and_then(|digits| base::number::parse_u64(&digits)).unwrap_or(0))
     }
 
-    fn stored_rows(&self, partition: &Partition) -> Result<Rows, String> {
+    fn stored_rows(&self, partition: &Partition) -> Result<Rows, CatalogError> {
         let is_of_catalog = |name: &[u8]| !name.starts_with(datadir::replicaof::NAME) && !sharding::is_own_row(name);
-        keyspace::tx::catalog::rows(partition, &self.node.journal, is_of_catalog).map_err(unreadable)
+        keyspace::tx::catalog::rows(partition, &self.node.journal, is_of_catalog).map_err(CatalogError::Unreadable)
     }
 
     /// Enforces the rows in the journal. A member calls this before it serves as the leader.
@@ -329,8 +321,8 @@ impl Server {
     fn write_rows(
         &self,
         tx: &mut Tx<'_>,
-        edit: impl FnOnce(&Rows) -> Result<Changes, String>,
-    ) -> Result<(Arc<Rows>, Changes), String> {
+        edit: impl FnOnce(&Rows) -> Result<Changes, CatalogError>,
+    ) -> Result<(Arc<Rows>, Changes), CatalogError> {
         let stored = self.stored_rows(tx.catalog_partition())?;
         let mut rows = if stored.is_empty() { self.own_rows() } else { stored.clone() };
         let mut changes = edit(&rows)?;
@@ -343,7 +335,7 @@ impl Server {
                 written.iter().map(|(row, value)| row.len() + value.as_ref().map_or(0, Vec::len) + 16).sum();
             // The memory limit does not apply, and the reserve of a full disk is used: revoking a user must be possible.
             if !u32::try_from(bytes + 1024).is_ok_and(|bytes| self.node.journal.has_reserve(bytes)) {
-                return Err(Shortage::of_journal(&self.node.journal).reply().to_owned());
+                return Err(CatalogError::NoRoom(Shortage::of_journal(&self.node.journal)));
             }
             for (row, value) in &written {
                 tx.set_catalog_row(row, value.as_deref());
@@ -366,10 +358,7 @@ impl Server {
     }
 
     /// Puts the role into the catalog, if other shards need it there. The other members receive it soon after the commit.
-    ///
-    /// # Errors
-    /// An error reply.
-    pub fn list_role(&self, tx: &mut Tx<'_>, role: Role) -> Result<(), String> {
+    pub fn list_role(&self, tx: &mut Tx<'_>, role: Role) -> Result<(), CatalogError> {
         let changes = || Changes::from([(ROLE_ROW.to_vec(), Some(row_value(role).to_vec()))]);
         if self.must_list(role) { self.write_rows(tx, |_| Ok(changes())).map(drop) } else { Ok(()) }
     }
@@ -383,19 +372,23 @@ impl Server {
     }
 
     /// Waits until the rows in the leader's journal are committed, and all ALIVE members enforce them.
-    ///
-    /// # Errors
-    /// An error reply.
-    pub async fn spread_catalog(self: &Arc<Self>) -> Result<(), String> {
+    pub async fn spread_catalog(self: &Arc<Self>) -> Result<(), CatalogError> {
         self.admin().submit_catalog(self, None, &Edit::Saved(Changes::new())).await.map(drop)
     }
 
     /// Makes an edit inside MULTI. The other members receive it soon after the commit.
-    pub(crate) fn edit_in_transaction(&self, tx: &mut Tx<'_>, client: u64, edit: &Edit) -> Result<Edited, String> {
+    pub(crate) fn edit_in_transaction(
+        &self,
+        tx: &mut Tx<'_>,
+        client: u64,
+        edit: &Edit,
+    ) -> Result<Edited, CatalogError> {
         let editor = EditorGuard::new(self, client);
         let written = self.write_rows(tx, |rows| {
             let changes = self.changes_of(edit, rows)?;
-            self.new_rules(rows, &changes).iter().try_for_each(|rule| rule.ensure_readable_in_transaction(self))?;
+            for rule in self.new_rules(rows, &changes) {
+                rule.ensure_readable_in_transaction(self).map_err(CatalogError::LocksOut)?;
+            }
             Ok(changes)
         });
         self.conclude(edit, written.is_ok());
@@ -422,8 +415,8 @@ impl Server {
     /// As `write_rows` in a transaction of its own. Returns when that is durable and committed.
     pub async fn commit_rows(
         &self,
-        edit: impl FnOnce(&Rows) -> Result<Changes, String>,
-    ) -> Result<(Arc<Rows>, Changes), Failure> {
+        edit: impl FnOnce(&Rows) -> Result<Changes, CatalogError>,
+    ) -> Result<(Arc<Rows>, Changes), CatalogError> {
         let node = &self.node;
         let epoch = node.leader_epoch();
         let (written, revealed) = {
@@ -432,17 +425,16 @@ impl Server {
             let ids = [CATALOG_PARTITION];
             let begun = Tx::begin_command(&node.keyspace, &node.journal, &ids, || Needs::Leader, begin, &mut spare);
             let mut tx = begun.map_err(|barred| match barred {
-                BeginError::NotLeader => Failure::NotLeader,
-                BeginError::Busy => Failure::Refused("BUSY A script is running. Try again.".to_owned()),
+                BeginError::NotLeader => CatalogError::NotLeader,
+                BeginError::Busy => CatalogError::Busy,
             })?;
             let written = self.write_rows(&mut tx, edit);
             (written, tx.commit(&mut garbage).revealed)
         };
-        let (rows, changes) = written.map_err(Failure::Refused)?;
-        let unknown = |error: String| Failure::Refused(format!("ERR the change may or may not be stored: {error}"));
-        node.settle(epoch, revealed).await.map_err(|error| unknown(error.to_string()))?;
+        let (rows, changes) = written?;
+        node.settle(epoch, revealed).await.map_err(CatalogError::Uncommitted)?;
         if node.cluster.is_none() {
-            node.durable(revealed).await.map_err(|error| unknown(error.to_string()))?;
+            node.durable(revealed).await.map_err(CatalogError::Unsynced)?;
         }
         if self.uses_catalog() {
             self.accept_rows(Arc::clone(&rows));
@@ -451,7 +443,7 @@ impl Server {
     }
 
     /// Takes the rows in this node's journal, if they are committed and differ from what it enforces.
-    async fn follow_journal(&self) -> Result<(), String> {
+    async fn follow_journal(&self) -> Result<(), CatalogError> {
         let Some(cluster) = &self.node.cluster else { return Ok(()) };
         let (rows, epoch, revealed) = {
             let Some(partition) = self.node.keyspace.lock_within(CATALOG_PARTITION, Duration::from_millis(1)) else {
@@ -476,7 +468,7 @@ impl Server {
 }
 
 /// Has the catalog record what commands have written to the configuration. The caller holds `editing`.
-async fn commit_unrecorded(server: &Arc<Server>) -> Result<(), String> {
+async fn commit_unrecorded(server: &Arc<Server>) -> Result<(), CatalogError> {
     let written = server.process.catalog.state.lock().unrecorded.clone();
     if !written.is_empty() {
         server.admin().submit_catalog(server, None, &Edit::Saved(written.clone())).await?;
@@ -498,7 +490,7 @@ async fn commit_configuration(server: Arc<Server>) {
 }
 
 /// Commits the change of the configuration, if there is one. The caller holds `editing`.
-async fn commit_pending(server: &Arc<Server>) -> Result<(), String> {
+async fn commit_pending(server: &Arc<Server>) -> Result<(), CatalogError> {
     let Some(pending) = server.process.catalog.state.lock().pending.clone() else { return Ok(()) };
     let current = Arc::clone(&server.process.catalog.state.lock().current);
     if !server.follows_catalog() || !server.changes_of(&pending, &current)?.is_empty() || has_changed(&pending) {
@@ -518,10 +510,7 @@ fn has_changed(pending: &Edit) -> bool {
 }
 
 /// Makes an edit for a client. Returns when all ALIVE members enforce it.
-///
-/// # Errors
-/// An error reply.
-pub(crate) async fn edit(server: &Arc<Server>, caller: &Caller, edit: &Edit) -> Result<Edited, String> {
+pub(crate) async fn edit(server: &Arc<Server>, caller: &Caller, edit: &Edit) -> Result<Edited, CatalogError> {
     if matches!(edit, Edit::Saved(_)) {
         // The file is written, so the command succeeds even without a leader.
         drop(tokio::time::timeout(RECORD_WAIT_MAX, tokio::spawn(commit_configuration(Arc::clone(server)))).await);
@@ -536,7 +525,7 @@ pub(crate) async fn edit(server: &Arc<Server>, caller: &Caller, edit: &Edit) -> 
         edited.closes |= editor.finish();
         Ok(edited)
     };
-    let edited: Result<Edited, String> = edited.await;
+    let edited: Result<Edited, CatalogError> = edited.await;
     server.conclude(edit, edited.is_ok());
     edited
 }
@@ -564,7 +553,7 @@ fn keep_omitted(server: &Server, before: &Rows, now: &mut Rows) {
 
 /// Reads what this node's configuration defines. A member reads the users with its cluster's `acl-pubsub-default`, and
 /// updates `before` so that a change of that setting alone is no change of a user.
-fn read_configuration(server: &Server, stored: &Rows, before: Option<&mut Rows>) -> Result<Rows, String> {
+fn read_configuration(server: &Server, stored: &Rows, before: Option<&mut Rows>) -> Result<Rows, users::LoadError> {
     let (own, row) = (server.own_settings(), settings::row_name(SettingId::of("acl-pubsub-default")));
     let before = before.filter(|_| server.node.cluster.is_some() && !stored.is_empty());
     let is_changed = own.contains_key(&row) && before.as_ref().is_some_and(|before| before.get(&row) != own.get(&row));
@@ -602,20 +591,17 @@ fn warn_of_overridden(state: &State) {
 }
 
 /// Enforces the stored catalog, together with what has changed in the configuration. Call it before clients connect.
-///
-/// # Errors
-/// A sentence that says what cannot be read.
-pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
+pub async fn begin(server: &Arc<Server>) -> Result<(), StartError> {
     *server.process.catalog.own_password.lock() = server.settings.password().unwrap_or_default();
-    let saved = file::read(&server.settings.data_dir())?;
+    let saved = file::read(&server.settings.data_dir()).map_err(StartError::File)?;
     let mut before = saved.as_ref().map(|saved| saved.configured.clone());
     let stored = match &server.node.cluster {
-        None => server.stored_rows(&server.node.keyspace.lock(CATALOG_PARTITION))?,
+        None => server.stored_rows(&server.node.keyspace.lock(CATALOG_PARTITION)).map_err(StartError::Journal)?,
         Some(_) => {
             saved.filter(|saved| saved.cluster == server.cluster_id()).map_or_else(Rows::new, |saved| saved.committed)
         }
     };
-    let mut now = read_configuration(server, &stored, before.as_mut())?;
+    let mut now = read_configuration(server, &stored, before.as_mut()).map_err(StartError::Configuration)?;
     if server.node.cluster.as_ref().is_some_and(|cluster| 1 < cluster.members().list().len()) {
         // The configuration of a new member is no change.
         before.get_or_insert_with(|| now.clone());

@@ -6,16 +6,40 @@
 //! neither writes nor reads these rows.
 
 use crate::Server;
-use config::{SettingId, Settings, Source};
-use engine::Host;
+use config::{SetError, SettingId, Settings, Source};
 use engine::acl::catalog::{Edit, Rows, SETTING, has_password};
 use engine::table;
+use std::fmt;
 
 /// The number of members that store the keys.
 pub const SHARD_COPIES: SettingId = SettingId::of("shard-copies");
 const PASSWORD: SettingId = SettingId::of("requirepass");
 /// What CONFIG GET shows for a password of which this node has only the hash.
 const HIDDEN_PASSWORD: &str = "(set, not shown)";
+
+/// Why CONFIG SET has changed nothing. `Display` is the error reply.
+#[derive(Debug)]
+pub(crate) enum ConfigSetError {
+    /// The password is [`HIDDEN_PASSWORD`], but no password is stored.
+    Placeholder,
+    /// A name or a value is refused.
+    Refused(SetError),
+}
+
+impl fmt::Display for ConfigSetError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ConfigSetError::Placeholder => write!(
+                f,
+                "ERR CONFIG SET failed (possibly related to argument 'requirepass') - '{HIDDEN_PASSWORD}' is a \
+                 placeholder, not a password"
+            ),
+            ConfigSetError::Refused(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for ConfigSetError {}
 
 fn has_row(id: SettingId) -> bool {
     id.row().is_shared() && !id.row().is_secret()
@@ -82,22 +106,19 @@ impl Server {
     }
 
     /// Checks all pairs of a CONFIG SET, and applies those that have no row. Returns the edit of the catalog, if the
-    /// command needs one. The error is a reply.
-    pub(crate) fn begin_config_set(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, String> {
+    /// command needs one.
+    pub(crate) fn begin_config_set(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, ConfigSetError> {
         let is_placeholder = |(name, value): &(&[u8], &[u8])| {
             name.eq_ignore_ascii_case(b"requirepass") && *value == HIDDEN_PASSWORD.as_bytes()
         };
         if pairs.iter().any(is_placeholder) && self.shown_password().is_empty() {
-            return Err(format!(
-                "ERR CONFIG SET failed (possibly related to argument 'requirepass') - '{HIDDEN_PASSWORD}' is a \
-                 placeholder, not a password"
-            ));
+            return Err(ConfigSetError::Placeholder);
         }
         let pairs: &[_] = &pairs.iter().copied().filter(|pair| !is_placeholder(pair)).collect::<Vec<_>>();
         if !self.uses_catalog() {
-            return self.set_settings(pairs).map(|()| None);
+            return self.apply_settings(pairs).map(|()| None).map_err(ConfigSetError::Refused);
         }
-        let checked = self.settings.check(pairs).map_err(|refusal| refusal.to_string())?;
+        let checked = self.settings.check(pairs).map_err(ConfigSetError::Refused)?;
         let (mut password, mut rows, mut local, mut previous) = (None, Rows::new(), Vec::new(), Vec::new());
         for (pair, (id, value)) in pairs.iter().zip(checked) {
             if has_row(id) && self.node.cluster.is_some() {
@@ -110,7 +131,7 @@ impl Server {
             local.push(*pair);
             previous.push((id.row().name.to_owned(), self.settings.text(id)));
         }
-        self.set_settings(&local)?;
+        self.apply_settings(&local).map_err(ConfigSetError::Refused)?;
         Ok((password.is_some() || !rows.is_empty()).then_some(Edit::Settings { password, rows, previous }))
     }
 

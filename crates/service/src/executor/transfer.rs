@@ -27,7 +27,7 @@ impl Executor {
         client.wait_in_command(env::monotonic_ns());
         match result {
             Ok(status) => Reply::new(&mut self.out, self.session.protocol).simple(status),
-            Err(error) => self.reply_error(&error),
+            Err(error) => self.reply_error(&error.to_string()),
         }
         Ok(())
     }

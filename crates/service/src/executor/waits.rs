@@ -515,7 +515,7 @@ impl Executor {
                 match changed {
                     Ok(Changed::Done) => Reply::new(&mut self.out, self.session.protocol).ok(),
                     Ok(Changed::Elsewhere) => return Err(End::NotLeader),
-                    Err(error) => self.reply_error(&error),
+                    Err(error) => self.reply_error(&error.to_string()),
                 }
             }
             Await::Role { ref primary, is_forced } => {
@@ -542,7 +542,7 @@ impl Executor {
                 self.begin_turn();
                 match promoted {
                     Ok(()) => Reply::new(&mut self.out, self.session.protocol).ok(),
-                    Err(error) => self.reply_error(&error),
+                    Err(error) => self.reply_error(&error.to_string()),
                 }
             }
             Await::Debug(ref debugging) => return transport.debug(self, debugging).await,
@@ -560,7 +560,7 @@ impl Executor {
         self.begin_turn();
         match reply {
             Ok(reply) => self.out.extend_from_slice(&reply),
-            Err(error) => self.reply_error(&error),
+            Err(error) => self.reply_error(&error.to_string()),
         }
         Ok(())
     }
@@ -582,7 +582,7 @@ impl Executor {
             }
             Err(error) => {
                 let start = self.out.len();
-                self.reply_error(&error);
+                self.reply_error(&error.to_string());
                 if let Some(number) = self.client.command() {
                     self.server.statistics.failed_late(number, &self.out[start..]);
                 }

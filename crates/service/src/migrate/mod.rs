@@ -12,13 +12,15 @@
 //! Invariants: a key is deleted only at the version that the target has acknowledged. Only committed values are sent.
 //! One migration runs at a time, so a key that disappears meanwhile was not moved to the target by another one.
 
+mod error;
 pub mod slots;
 mod target;
 pub mod translate;
 
+use self::error::MigrateError;
 use self::target::{Target, Verdict};
 use crate::Server;
-use crate::executor::{CallError, DuringPause, Executor};
+use crate::executor::{DuringPause, ErrorReply, Executor};
 use base::DbId;
 use engine::host::Clients;
 use engine::migration::Migration;
@@ -36,10 +38,6 @@ const ATTEMPTS_MAX: u8 = 6;
 const BATCH_KEYS_MAX: usize = 100;
 /// A batch ends with the value that exceeds this.
 const BATCH_BYTES: usize = 4 << 20;
-/// A part of the error of a server that does not know the RDB version of a payload.
-const UNKNOWN_VERSION: &str = "payload version";
-
-const LEADER_CHANGED: &str = "TRYAGAIN the leader has changed; the keys may exist on both servers";
 
 static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
@@ -77,11 +75,15 @@ struct Mover<'m> {
     /// Whether any key still existed.
     has_found_key: bool,
     /// The first error that concerns only one key. The other keys are still moved.
-    first_error: Option<String>,
+    first_error: Option<MigrateError>,
 }
 
 /// Moves keys of database `db`. Returns the status or error for the client, and the end of the last deletion.
-pub(crate) async fn run(server: Arc<Server>, db: DbId, request: Migration) -> (Result<&'static str, String>, Position) {
+pub(crate) async fn run(
+    server: Arc<Server>,
+    db: DbId,
+    request: Migration,
+) -> (Result<&'static str, MigrateError>, Position) {
     let mut source = Executor::maintenance(&server, db);
     let moved = async {
         let mut target = Target::connect(&server, &request).await?;
@@ -101,27 +103,20 @@ pub(crate) async fn run(server: Arc<Server>, db: DbId, request: Migration) -> (R
     let result = moved.await;
     match source.wait_committed().await {
         Ok(()) => (result, source.session.written),
-        Err(_) => (Err(LEADER_CHANGED.to_owned()), Position::ZERO),
+        Err(_) => (Err(MigrateError::LeaderChanged), Position::ZERO),
     }
 }
 
 /// Refuses a target that is this server, or a member of its cluster. REPLACE would overwrite newer values there.
-async fn refuse_own_database(server: &Server, target: &mut Target, request: &Migration) -> Result<(), String> {
-    let name = format!("migrate-{:016x}", RealEntropy.random_u64().map_err(|error| format!("ERR {error}"))?);
+async fn refuse_own_database(server: &Server, target: &mut Target, request: &Migration) -> Result<(), MigrateError> {
+    let name = format!("migrate-{:016x}", RealEntropy.random_u64().map_err(MigrateError::NoEntropy)?);
     // A target that refuses these commands is treated as another server. EXISTS makes a follower forward the connection.
     drop(target.call(&[b"CLIENT", b"SETNAME", name.as_bytes()]).await?);
     drop(target.call(&[b"EXISTS", &request.keys[0]]).await?);
     if server.clients.views().iter().any(|client| client.name == name.as_bytes()) {
-        return Err("ERR the target is the database that the keys are in".to_owned());
+        return Err(MigrateError::OwnDatabase);
     }
     Ok(())
-}
-
-fn message(error: CallError) -> String {
-    match error {
-        CallError::Reply(reply) => String::from_utf8_lossy(reply.message()).into_owned(),
-        CallError::Ended(_) => LEADER_CHANGED.to_owned(),
-    }
 }
 
 /// The payload for an older server, or for Redis instead of Valkey. `None` if that would lose an expiry time.
@@ -137,7 +132,7 @@ fn downgraded(payload: &[u8]) -> Option<Vec<u8>> {
 
 impl Mover<'_> {
     /// Sends some of the remaining keys, and deletes those that have not changed.
-    async fn move_batch(&mut self) -> Result<(), String> {
+    async fn move_batch(&mut self) -> Result<(), MigrateError> {
         self.pause_if(self.remaining.front().is_some_and(|next| ATTEMPTS_UNPAUSED <= next.sent_count));
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < BATCH_KEYS_MAX
@@ -151,7 +146,7 @@ impl Mover<'_> {
             }
         }
         self.has_found_key |= !batch.is_empty();
-        self.source.wait_committed().await.map_err(|_| LEADER_CHANGED)?;
+        self.source.wait_committed().await.map_err(|_| MigrateError::LeaderChanged)?;
         for (key, dumped) in &batch {
             match dumped {
                 Some(dumped) => self.send_restore(key, dumped.ttl_ms, &dumped.payload).await?,
@@ -181,22 +176,22 @@ impl Mover<'_> {
         });
     }
 
-    async fn dump(&mut self, key: &[u8]) -> Result<Option<Dumped>, String> {
+    async fn dump(&mut self, key: &[u8]) -> Result<Option<Dumped>, MigrateError> {
         let commands: [&[&[u8]]; 4] = [&[b"MULTI"], &[b"DUMP", key], &[b"PTTL", key], &[b"OBJECT", b"VERSION", key]];
         for command in commands {
-            self.source.call(command).await.map_err(message)?;
+            self.source.call(command).await?;
         }
-        let Value::Array(replies) = self.source.query(&[b"EXEC"]).await.map_err(message)? else { return Ok(None) };
+        let Value::Array(replies) = self.source.query(&[b"EXEC"]).await? else { return Ok(None) };
         match <[Value; 3]>::try_from(replies) {
             Ok([Value::Bulk(payload), Value::Integer(ttl_ms), Value::Integer(version)]) => {
                 Ok(Some(Dumped { payload, ttl_ms: if ttl_ms < 0 { 0 } else { ttl_ms.max(1) }, version }))
             }
-            Ok([Value::Error(error), ..]) => Err(String::from_utf8_lossy(&error).into_owned()),
+            Ok([Value::Error(error), ..]) => Err(MigrateError::Local(ErrorReply::new(error))),
             _ => Ok(None),
         }
     }
 
-    async fn send_restore(&mut self, key: &Remaining, ttl_ms: i64, payload: &[u8]) -> Result<(), String> {
+    async fn send_restore(&mut self, key: &Remaining, ttl_ms: i64, payload: &[u8]) -> Result<(), MigrateError> {
         let ttl_ms = ttl_ms.to_string();
         let args = [&b"RESTORE"[..], &key.key, ttl_ms.as_bytes(), payload, b"REPLACE"];
         let replaces = self.request.replace || 0 < key.sent_count;
@@ -204,8 +199,13 @@ impl Mover<'_> {
     }
 
     /// Acts on the target's reply for one key: deletes the key, or queues it for another attempt.
-    async fn conclude(&mut self, mut key: Remaining, dumped: Dumped, mut verdict: Verdict) -> Result<Verdict, String> {
-        if verdict.as_ref().is_err_and(|error| error.contains(UNKNOWN_VERSION))
+    async fn conclude(
+        &mut self,
+        mut key: Remaining,
+        dumped: Dumped,
+        mut verdict: Verdict,
+    ) -> Result<Verdict, MigrateError> {
+        if verdict.as_ref().is_err_and(MigrateError::is_unknown_version)
             && let Some(payload) = downgraded(&dumped.payload)
         {
             self.send_restore(&key, dumped.ttl_ms, &payload).await?;
@@ -215,12 +215,10 @@ impl Mover<'_> {
             return Ok(verdict);
         }
         let version = dumped.version.to_string();
-        if self.source.query(&[b"DELIFVER", &key.key, version.as_bytes()]).await.map_err(message)?.integer() == 0 {
+        if self.source.query(&[b"DELIFVER", &key.key, version.as_bytes()]).await?.integer() == 0 {
             key.sent_count += 1;
             if key.sent_count == ATTEMPTS_MAX {
-                return Ok(Err(
-                    "TRYAGAIN a key keeps changing; it stays here, and the target has an older value".into()
-                ));
+                return Ok(Err(MigrateError::KeepsChanging));
             }
             self.remaining.push_back(key);
         }

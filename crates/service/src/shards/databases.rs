@@ -4,6 +4,7 @@
 //! spread database has none.
 
 use crate::Server;
+use crate::hooks::ReachError;
 use base::{DB_COUNT, DbId};
 use clients::Client;
 use config::Port;
@@ -94,10 +95,7 @@ impl Server {
     }
 
     /// Has the leader of a database's shard answer a question, on this node or another. The question is answered at most once.
-    ///
-    /// # Errors
-    /// A text that says why there is no answer.
-    pub async fn ask_leader(&self, db: DbId, topic: Topic, body: &[u8]) -> Result<Vec<u8>, String> {
+    pub async fn ask_leader(&self, db: DbId, topic: Topic, body: &[u8]) -> Result<Vec<u8>, ReachError> {
         self.router().ask_leader(db, topic, body).await
     }
 }

@@ -101,6 +101,7 @@ impl Side {
             return Ok(());
         }
         ensure_all_slots(&String::from_utf8_lossy(&self.call(&[b"CLUSTER", b"NODES"])?.to_bytes()))
+            .map_err(|error| error.to_string())
     }
 
     /// Why Larder's link to its primary has stopped for good, if it has. `info` is its INFO REPLICATION.

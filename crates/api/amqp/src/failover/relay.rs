@@ -159,7 +159,7 @@ impl Relay {
         });
         loop {
             tokio::select! {
-                reached = &mut search => return reached.map_err(|reason| self.give_up(&reason)),
+                reached = &mut search => return reached.map_err(|reason| self.give_up(&reason.to_string())),
                 tended = self.tend_client() => tended?,
             }
         }

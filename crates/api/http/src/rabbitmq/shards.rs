@@ -85,7 +85,8 @@ pub async fn ask(ctx: &mut Context<'_>, db: DbId, body: &[u8]) -> Answer {
     put_bytes(&mut question, ctx.login.as_bytes());
     put_bytes(&mut question, format!("{} {path}?{query} HTTP/1.1\r\nHost: shard\r\n\r\n", method.name()).as_bytes());
     question.extend_from_slice(body);
-    let answered = ctx.broker.server().ask_leader(db, Topic::Management, &question).await;
+    let answered =
+        ctx.broker.server().ask_leader(db, Topic::Management, &question).await.map_err(|error| error.to_string());
     match answered.and_then(|bytes| serde_json::from_slice(&bytes).map_err(|error| error.to_string())) {
         Ok((status, location, body)) => Answer { status, location, body },
         Err(reason) => Answer::unavailable(&reason),
