@@ -7,7 +7,7 @@
 use crate::blobs::Placer;
 use crate::member::coordinator::Coordinator;
 use crate::member::copies::Copies;
-use crate::member::copy;
+use crate::member::copy::{self, MembersError};
 use crate::member::view::is_heard;
 use config::{SettingId, Settings};
 use net::repeats::RepeatFilter;
@@ -120,7 +120,7 @@ pub(crate) async fn maintain(coordinator: Arc<Coordinator>) {
         let decision = if is_planned(&coordinator) { plan(&coordinator, &view) } else { promotion(&view) };
         if let Some(decision) = decision
             && let Err(error) = carry_out(&coordinator, decision).await
-            && logged.is_new(&error)
+            && logged.is_new(&error.to_string())
         {
             tracing::warn!(%error, "cannot change the replicas; will retry");
         }
@@ -187,7 +187,7 @@ fn plan(coordinator: &Coordinator, view: &View) -> Option<Decision> {
     decision
 }
 
-async fn carry_out(coordinator: &Coordinator, decision: Decision) -> Result<(), String> {
+async fn carry_out(coordinator: &Coordinator, decision: Decision) -> Result<(), MembersError> {
     let (cluster, copies) = (coordinator.cluster(), Copies::of(&coordinator.server));
     let (member, roles): (_, &[Role]) = match decision.action {
         Action::Wait(_) => return Ok(()),
@@ -198,7 +198,7 @@ async fn carry_out(coordinator: &Coordinator, decision: Decision) -> Result<(), 
         Action::TransferLeadership(to) => {
             tracing::info!("{decision}");
             let transferred = cluster.transfer_leadership(Some(MemberId(to)), TRANSFER_TIME_MAX).await;
-            return transferred.map_err(|refused| refused.map(|refused| refused.to_string()).unwrap_or_default());
+            return transferred.map_err(MembersError::NotTransferred);
         }
         Action::AddLearner(member) => (member, &[Role::Learner]),
         Action::Promote(member) => (member, &[Role::Voter]),

@@ -46,7 +46,7 @@ impl ClusterAdmin for Admin {
     }
 
     fn change<'f>(&self, server: &'f Arc<Server>, change: ClusterChange) -> BoxFuture<'f, Result<Changed, ErrorReply>> {
-        Box::pin(changes::change(server, change).map_err(ErrorReply::new))
+        Box::pin(changes::change(server, change).map_err(error_reply))
     }
 
     fn promote<'f>(
@@ -55,7 +55,7 @@ impl ClusterAdmin for Admin {
         client: &'f ForwardedClient,
         is_forced: bool,
     ) -> BoxFuture<'f, Result<(), ErrorReply>> {
-        Box::pin(promotion::promote(server, client, is_forced).map_err(ErrorReply::new))
+        Box::pin(promotion::promote(server, client, is_forced).map_err(error_reply))
     }
 
     fn report<'f>(
@@ -67,11 +67,12 @@ impl ClusterAdmin for Admin {
         Box::pin(async move {
             let mut out = Vec::new();
             let reply = &mut Reply::new(&mut out, protocol);
+            let not_compared = |error| ErrorReply::new(format!("ERR cannot compare the members: {error}"));
             match report {
                 ClusterReport::Blobs => Placer::of(server).report(server).await.write(reply),
                 ClusterReport::Features => upgrade::status(server).await.write(reply),
                 ClusterReport::Verify { runs_now } => {
-                    match (verify::report(server, runs_now).await.map_err(ErrorReply::new)?, &server.node.cluster) {
+                    match (verify::report(server, runs_now).await.map_err(not_compared)?, &server.node.cluster) {
                         (Some(report), Some(cluster)) => report.write(&cluster.members(), reply),
                         _ => reply.null(),
                     }
@@ -93,4 +94,9 @@ impl ClusterAdmin for Admin {
     ) -> BoxFuture<'f, Result<Edited, CatalogError>> {
         Box::pin(catalog::submit(server, caller, edit))
     }
+}
+
+/// Renders an error whose `Display` is a reply.
+fn error_reply(error: impl std::error::Error) -> ErrorReply {
+    ErrorReply::new(error.to_string())
 }

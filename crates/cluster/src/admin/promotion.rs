@@ -13,6 +13,7 @@ use replication::MemberId;
 use service::Server;
 use service::executor::NO_LEADER;
 use service::forwarding::client::ForwardedClient;
+use std::fmt;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -26,30 +27,70 @@ const TAKEOVER_TIME_MAX: Duration = Duration::from_secs(5);
 const FORCED_TIME_MAX: Duration = Duration::from_secs(15);
 const REPLY_BYTES_MAX: u64 = 4096;
 
+/// Why this member has not become the leader. `Display` is the error reply.
+#[derive(Debug)]
+pub(crate) enum PromotionError {
+    NoCluster,
+    NoLeader,
+    /// A forced promotion has waited in vain for a leader.
+    NoElection,
+    Unanswered(io::Error),
+    /// The leader has sent this reply.
+    RefusedByLeader(String),
+    OtherLeader(MemberId),
+    TimedOut,
+}
+
+impl fmt::Display for PromotionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PromotionError::NoCluster => f.write_str("ERR this node does not belong to a cluster"),
+            PromotionError::NoLeader => f.write_str(NO_LEADER),
+            PromotionError::NoElection => {
+                write!(f, "{NO_LEADER}. If the majority is lost, see `larder cluster rescue`")
+            }
+            PromotionError::Unanswered(source) => {
+                write!(f, "ERR the leader did not reply to the request for a transfer: {source}")
+            }
+            PromotionError::RefusedByLeader(reply) => f.write_str(reply),
+            PromotionError::OtherLeader(member) => {
+                write!(f, "ERR member {member} became the leader instead of this one")
+            }
+            PromotionError::TimedOut => f.write_str("ERR this member has not taken over in time; see CLUSTER MEMBERS"),
+        }
+    }
+}
+
+impl std::error::Error for PromotionError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            PromotionError::Unanswered(source) => Some(source),
+            _ => None,
+        }
+    }
+}
+
 /// Returns when this node leads. The input of `client` is the request for the leader.
 ///
 /// If `is_forced` and the leader has failed, the other members first elect one. Unless this node wins, it asks the winner.
-///
-/// # Errors
-/// An error reply: the leader refused or did not reply, or another member leads afterwards.
-pub(crate) async fn promote(server: &Server, client: &ForwardedClient, is_forced: bool) -> Result<(), String> {
+pub(crate) async fn promote(server: &Server, client: &ForwardedClient, is_forced: bool) -> Result<(), PromotionError> {
     let (Some(cluster), Some(credentials)) = (&server.node.cluster, server.cluster_credentials()) else {
-        return Err("ERR this node does not belong to a cluster".to_owned());
+        return Err(PromotionError::NoCluster);
     };
     let (leader, reply) = if is_forced {
         let asked = timeout(FORCED_TIME_MAX, ask_any_leader(cluster, credentials, client)).await;
-        match asked.map_err(|_| format!("{NO_LEADER}. If the majority is lost, see `larder cluster rescue`"))? {
+        match asked.map_err(|_| PromotionError::NoElection)? {
             Some(asked) => asked,
             None => return Ok(()),
         }
     } else {
-        let leader = cluster.leader().ok_or(NO_LEADER)?;
+        let leader = cluster.leader().ok_or(PromotionError::NoLeader)?;
         let reply = timeout(REPLY_TIME_MAX, ask(cluster, leader, credentials, client)).await;
         let reply = reply.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        (leader, reply.map_err(|error| format!("ERR the leader did not reply to the request for a transfer: {error}"))?)
+        (leader, reply.map_err(PromotionError::Unanswered)?)
     };
     if let Some(error) = reply.strip_prefix('-') {
-        return Err(error.trim_end().to_owned());
+        return Err(PromotionError::RefusedByLeader(error.trim_end().to_owned()));
     }
     let successor = async {
         cluster.await_new_leader(leader).await;
@@ -57,8 +98,8 @@ pub(crate) async fn promote(server: &Server, client: &ForwardedClient, is_forced
     };
     match timeout(TAKEOVER_TIME_MAX, successor).await {
         Ok(successor) if successor == cluster.me() => Ok(()),
-        Ok(successor) => Err(format!("ERR member {successor} became the leader instead of this one")),
-        Err(_) => Err("ERR this member has not taken over in time; see CLUSTER MEMBERS".to_owned()),
+        Ok(successor) => Err(PromotionError::OtherLeader(successor)),
+        Err(_) => Err(PromotionError::TimedOut),
     }
 }
 

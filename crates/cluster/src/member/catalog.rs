@@ -27,6 +27,7 @@ use service::catalog::settings::{self, SHARD_COPIES};
 use service::catalog::{Caller, CatalogError, EditorGuard, NO_CLIENT};
 use service::readiness::has_quorum;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io;
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -354,14 +355,56 @@ async fn ask_for_rows(server: &Server, id: MemberId, request: &[u8]) -> io::Resu
     read_rows(&mut Reader::new(&rows)).map_err(malformed)
 }
 
+/// Why an upgrade cannot create the catalog.
+#[derive(Debug)]
+pub(crate) enum FirstCatalogError {
+    Unreachable(MemberId, io::Error),
+    /// `--from` names no member.
+    NoSuchMember(MemberId),
+    /// A sentence for each user or setting in which the members differ.
+    Differences(Vec<String>),
+    NotLeader,
+    NotStored(CatalogError),
+}
+
+impl fmt::Display for FirstCatalogError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FirstCatalogError::Unreachable(member, source) => write!(f, "member {member} cannot be reached: {source}"),
+            FirstCatalogError::NoSuchMember(member) => write!(f, "there is no member {member}"),
+            FirstCatalogError::Differences(differences) => write!(
+                f,
+                "{}. Make the users and cluster settings equal, or keep those of one member with `larder cluster upgrade --from \
+                 MEMBER`",
+                differences.join("; ")
+            ),
+            FirstCatalogError::NotLeader => f.write_str("another member leads now; try again"),
+            FirstCatalogError::NotStored(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for FirstCatalogError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            FirstCatalogError::Unreachable(_, source) => Some(source),
+            _ => None,
+        }
+    }
+}
+
 /// The users and settings with which the catalog of an upgraded cluster begins: those of the member `from`, or else those
-/// that all members have. The error lists the differences.
-pub(crate) async fn initial_rows(server: &Server, cluster: &Cluster, from: Option<u64>) -> Result<Rows, String> {
+/// that all members have.
+pub(crate) async fn initial_rows(
+    server: &Server,
+    cluster: &Cluster,
+    from: Option<u64>,
+) -> Result<Rows, FirstCatalogError> {
     let (me, members) = (cluster.me(), cluster.members());
     let mut described = BTreeMap::from([(me, server.own_rows())]);
     for id in members.list().iter().map(|member| member.id).filter(|id| *id != me) {
         let rows = ask_for_rows(server, id, &[DESCRIBE]).await;
-        described.insert(id, rows.map_err(|error| format!("member {id} cannot be reached: {error}"))?);
+        described.insert(id, rows.map_err(|error| FirstCatalogError::Unreachable(id, error))?);
     }
     // An even number tolerates no more failures than one less. It usually means that a dead voter was removed for the
     // upgrade, so its place is kept for the next node.
@@ -379,7 +422,7 @@ pub(crate) async fn initial_rows(server: &Server, cluster: &Cluster, from: Optio
         }
     }
     let source = from.map_or(me, MemberId);
-    let chosen = described.remove(&source).ok_or_else(|| format!("there is no member {source}"))?;
+    let chosen = described.remove(&source).ok_or(FirstCatalogError::NoSuchMember(source))?;
     let mut differences: Vec<_> =
         described.iter().flat_map(|(id, rows)| describe_differences((source, &chosen), (*id, rows))).collect();
     if from.is_some() || differences.is_empty() {
@@ -389,11 +432,7 @@ pub(crate) async fn initial_rows(server: &Server, cluster: &Cluster, from: Optio
         let more = differences.split_off(LISTED_MAX).len();
         differences.push(format!("{more} more differences"));
     }
-    Err(format!(
-        "{}. Make the users and cluster settings equal, or keep those of one member with `larder cluster upgrade --from \
-         MEMBER`",
-        differences.join("; ")
-    ))
+    Err(FirstCatalogError::Differences(differences))
 }
 
 /// A sentence for each user or setting in which two members differ.
@@ -414,7 +453,7 @@ fn describe_differences((me, own): (MemberId, &Rows), (id, other): (MemberId, &R
 }
 
 /// Stores the first catalog. It takes effect when the feature is enabled.
-pub(crate) async fn store_initial_rows(server: &Server, rows: &Rows) -> Result<(), String> {
+pub(crate) async fn store_initial_rows(server: &Server, rows: &Rows) -> Result<(), FirstCatalogError> {
     let replace = |present: &Rows| {
         let mut changes = difference(present, rows);
         changes.remove(VERSION);
@@ -422,8 +461,8 @@ pub(crate) async fn store_initial_rows(server: &Server, rows: &Rows) -> Result<(
     };
     match server.commit_rows(replace).await {
         Ok(_) => Ok(()),
-        Err(CatalogError::NotLeader) => Err("another member leads now; try again".to_owned()),
-        Err(error) => Err(error.to_string()),
+        Err(CatalogError::NotLeader) => Err(FirstCatalogError::NotLeader),
+        Err(error) => Err(FirstCatalogError::NotStored(error)),
     }
 }
 

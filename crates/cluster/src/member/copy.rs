@@ -19,8 +19,9 @@ use net::stream::Stream;
 use node::Node;
 use node::cluster::files::{COPIED_DIRS, CopiedFile};
 use node::manifest::Features;
-use replication::{Change, FEATURES_PATH, LogEnd, MEMBERS_PATH, MemberId, Members, Role};
+use replication::{Change, FEATURES_PATH, LogEnd, MEMBERS_PATH, MemberId, Members, Refused, Role};
 use service::blob_io::upload::run_blocking;
+use std::fmt;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -164,14 +165,43 @@ pub(crate) async fn receive_files(stream: &mut Stream, data_dir: &Path) -> io::R
     Ok(())
 }
 
+/// Why the members or the leader of a group were not changed.
+#[derive(Debug)]
+pub(crate) enum MembersError {
+    NoCluster,
+    NoSuchMember,
+    /// The Raft driver has refused the change.
+    Refused(Refused),
+    /// It has refused a transfer of the leadership, or is stopping.
+    NotTransferred(Option<Refused>),
+    Stopping,
+    /// The change may still be committed.
+    TimedOut,
+}
+
+impl fmt::Display for MembersError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            MembersError::NoCluster => f.write_str("this node does not belong to a cluster"),
+            MembersError::NoSuchMember => f.write_str("there is no such member"),
+            MembersError::Refused(error) => error.fmt(f),
+            MembersError::NotTransferred(refused) => refused.as_ref().map_or(Ok(()), |refused| refused.fmt(f)),
+            MembersError::Stopping => f.write_str("the node is stopping"),
+            MembersError::TimedOut => f.write_str("the members could not be changed in time: there may be no majority"),
+        }
+    }
+}
+
+impl std::error::Error for MembersError {}
+
 /// Changes the members, and waits until the change is committed.
-pub(crate) async fn change(coordinator: &Coordinator, change: Change) -> Result<(), String> {
+pub(crate) async fn change(coordinator: &Coordinator, change: Change) -> Result<(), MembersError> {
     change_members(&coordinator.node, change).await
 }
 
 /// As [`change`].
-pub(crate) async fn change_members(node: &Node, change: Change) -> Result<(), String> {
-    let cluster = node.cluster.as_ref().ok_or("this node does not belong to a cluster")?;
+pub(crate) async fn change_members(node: &Node, change: Change) -> Result<(), MembersError> {
+    let cluster = node.cluster.as_ref().ok_or(MembersError::NoCluster)?;
     let is_done = |members: &Members| match &change {
         Change::Set(member) => members.get(member.id) == Some(member),
         Change::Remove(id) => members.get(*id).is_none(),
@@ -186,14 +216,14 @@ pub(crate) async fn change_members(node: &Node, change: Change) -> Result<(), St
         if !is_asked {
             match cluster.change(change.clone()) {
                 Ok(()) => is_asked = true,
-                Err(Some(replication::Refused::ChangePending)) => {}
-                Err(Some(refused)) => return Err(refused.to_string()),
-                Err(None) => return Err("the node is stopping".into()),
+                Err(Some(Refused::ChangePending)) => {}
+                Err(Some(refused)) => return Err(MembersError::Refused(refused)),
+                Err(None) => return Err(MembersError::Stopping),
             }
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    Err("the members could not be changed in time: there may be no majority".into())
+    Err(MembersError::TimedOut)
 }
 
 /// Receives a snapshot of shard 0 from its leader, and installs it.

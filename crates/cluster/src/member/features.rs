@@ -19,6 +19,7 @@ use node::cluster::Cluster;
 use node::manifest::Features;
 use replication::{ClusterId, Member, MemberId, Members};
 use service::Server;
+use std::fmt;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -36,6 +37,35 @@ pub(crate) enum Step {
     Check = 1,
     /// Accept them.
     Accept = 2,
+}
+
+/// Why a member does not accept features. `Display` completes a sentence that begins with "member 2".
+#[derive(Debug)]
+pub(crate) enum Refusal {
+    /// The request was meant for another member or cluster.
+    OtherNode,
+    /// It does not know a feature or the step.
+    OldRelease,
+    Manifest(io::Error),
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Refusal::OtherNode => f.write_str("cannot be reached: another node has its address"),
+            Refusal::OldRelease => f.write_str(OLD_RELEASE),
+            Refusal::Manifest(source) => write!(f, "cannot write its manifest: {source}"),
+        }
+    }
+}
+
+impl std::error::Error for Refusal {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Refusal::Manifest(source) => Some(source),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -59,10 +89,10 @@ pub(crate) async fn unable_to_read(server: &Server, feature: Features) -> Vec<St
     blockers
 }
 
-/// Syncs these features to the node's manifest. The error is the reason.
-pub(crate) fn accept(node: &Node, features: Features) -> Result<(), String> {
+/// Syncs these features to the node's manifest.
+pub(crate) fn accept(node: &Node, features: Features) -> Result<(), Refusal> {
     let accepted = tokio::task::block_in_place(|| node.accept_features(features));
-    accepted.map_err(|error| format!("cannot write its manifest: {error}"))
+    accepted.map_err(Refusal::Manifest)
 }
 
 /// Asks all other members at once. Returns a sentence for each that does not say yes.
@@ -120,16 +150,16 @@ pub(crate) async fn serve(node: &Node, mut stream: Stream) -> io::Result<()> {
     stream.read_exact(&mut cluster_id).await?;
     let (member, features) = (MemberId(stream.read_u64().await?), Features::from_word(stream.read_u16().await?));
     let answer = if (ClusterId(cluster_id), member) != (cluster.members().cluster, cluster.me()) {
-        Err("cannot be reached: another node has its address".to_owned())
+        Err(Refusal::OtherNode)
     } else if !Features::NEGOTIATED.has(features) {
-        Err(OLD_RELEASE.to_owned())
+        Err(Refusal::OldRelease)
     } else if step == Step::Check as u8 {
         Ok(())
     } else if step == Step::Accept as u8 {
         accept(node, features)
     } else {
-        Err(OLD_RELEASE.to_owned())
+        Err(Refusal::OldRelease)
     };
-    write_text(&mut stream, &answer.err().unwrap_or_default()).await?;
+    write_text(&mut stream, &answer.err().map(|refusal| refusal.to_string()).unwrap_or_default()).await?;
     stream.flush().await
 }

@@ -9,6 +9,7 @@ use node::Node;
 use node::cluster::{Cluster, ELECTION};
 use replication::{LogEnd, Member, MemberId, MemberStatus, Role};
 use service::readiness::{SUSPECT_AFTER, has_cluster_mode};
+use std::fmt;
 use std::time::{Duration, Instant};
 
 /// After this much silence, a member counts as dead.
@@ -79,8 +80,29 @@ fn state(silent: Option<Duration>) -> MemberState {
     }
 }
 
+/// Too few voters would be alive without a member. `Display` is the error reply.
+#[derive(Debug)]
+pub(crate) struct NoMajority {
+    member: u64,
+    alive_count: usize,
+    voter_count: usize,
+}
+
+impl fmt::Display for NoMajority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let NoMajority { member, alive_count, voter_count } = self;
+        write!(
+            f,
+            "ERR without member {member}, only {alive_count} of {voter_count} voting members would be alive, which is no \
+             majority. Start the dead members again, or remove them first"
+        )
+    }
+}
+
+impl std::error::Error for NoMajority {}
+
 /// As [`check_majority_remains`], but counts only members that answer after this call. One that has just died is still ALIVE.
-pub(crate) async fn await_remaining_majority(node: &Node, settings: &Settings, id: u64) -> Result<bool, String> {
+pub(crate) async fn await_remaining_majority(node: &Node, settings: &Settings, id: u64) -> Result<bool, NoMajority> {
     let begun = tokio::time::Instant::now();
     loop {
         let mut members = view(node, settings).map_or_else(Vec::new, |view| view.members);
@@ -99,17 +121,13 @@ pub(crate) async fn await_remaining_majority(node: &Node, settings: &Settings, i
 
 /// Refuses to remove a member if no majority of the remaining voters is alive: the cluster could not even undo that.
 /// Returns whether any voter remains.
-fn check_majority_remains(members: &[MemberView], id: u64) -> Result<bool, String> {
+fn check_majority_remains(members: &[MemberView], id: u64) -> Result<bool, NoMajority> {
     let left: Vec<&MemberView> = members.iter().filter(|member| member.votes && member.id != id).collect();
     let alive_count = left.iter().filter(|member| member.state == MemberState::Alive).count();
     if left.is_empty() || left.len() / 2 < alive_count {
         return Ok(!left.is_empty()); // The driver refuses to remove the last voter.
     }
-    Err(format!(
-        "ERR without member {id}, only {alive_count} of {} voting members would be alive, which is no majority. Start the \
-         dead members again, or remove them first",
-        left.len()
-    ))
+    Err(NoMajority { member: id, alive_count, voter_count: left.len() })
 }
 
 /// How long a member waits until the end of its log is committed.

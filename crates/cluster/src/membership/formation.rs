@@ -20,6 +20,7 @@ use net::address::{Address, Endpoint};
 use net::identity::InstanceId;
 use replication::{ClusterId, Member, MemberId, Members, Role, Vote};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -91,7 +92,7 @@ pub(crate) enum Step {
 pub(crate) fn decide(peers: &[Endpoint], answers: &Answers, own: InstanceId, voter_count: usize) -> io::Result<Step> {
     let statuses = match complete(peers, answers) {
         Ok(statuses) => statuses,
-        Err(reason) => return Ok(Step::Wait(reason)),
+        Err(reason) => return Ok(Step::Wait(reason.to_string())),
     };
     let Some(position) = statuses.iter().position(|status| status.instance == own) else {
         return Ok(Step::Wait(
@@ -123,21 +124,40 @@ pub(crate) fn decide(peers: &[Endpoint], answers: &Answers, own: InstanceId, vot
     agree(&founders, position, voter_count)
 }
 
-/// The statuses of all peers, or the reason why they are not all known.
-fn complete<'a>(peers: &[Endpoint], answers: &'a Answers) -> Result<Vec<&'a Status>, String> {
+/// Why the statuses of the peers are not all known.
+#[derive(Debug)]
+enum Incomplete<'a> {
+    SameNode(&'a Endpoint, &'a Endpoint),
+    /// Each peer that has not answered, with the cause.
+    Silent(Vec<String>),
+}
+
+impl fmt::Display for Incomplete<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Incomplete::SameNode(one, other) => write!(f, "{one} and {other} in `cluster-peers` are the same node"),
+            Incomplete::Silent(peers) => write!(f, "no answer from {}", peers.join(", ")),
+        }
+    }
+}
+
+impl std::error::Error for Incomplete<'_> {}
+
+/// The statuses of all peers.
+fn complete<'a>(peers: &'a [Endpoint], answers: &'a Answers) -> Result<Vec<&'a Status>, Incomplete<'a>> {
     let (mut statuses, mut missing, mut instances) = (Vec::new(), Vec::new(), BTreeMap::new());
     for peer in peers {
         match &answers[peer] {
             Err(error) => missing.push(format!("{peer} ({error})")),
             Ok(status) => {
                 if let Some(other) = instances.insert(status.instance, peer) {
-                    return Err(format!("{other} and {peer} in `cluster-peers` are the same node"));
+                    return Err(Incomplete::SameNode(other, peer));
                 }
                 statuses.push(status);
             }
         }
     }
-    if missing.is_empty() { Ok(statuses) } else { Err(format!("no answer from {}", missing.join(", "))) }
+    if missing.is_empty() { Ok(statuses) } else { Err(Incomplete::Silent(missing)) }
 }
 
 /// Decides among peers that are all empty. This node is the one at `position`.

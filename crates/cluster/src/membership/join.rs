@@ -128,7 +128,7 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
         if let Err(why) =
             copy::change(coordinator, Change::Set(Member { id, role, address: address.to_string() })).await
         {
-            return refuse(&mut stream, &why).await;
+            return refuse(&mut stream, &why.to_string()).await;
         }
         (id, role)
     };

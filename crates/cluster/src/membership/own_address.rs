@@ -9,7 +9,7 @@
 use super::discovery::{self, Answers, Status};
 use super::startup::announced_ports;
 use crate::member::coordinator::Coordinator;
-use crate::member::copy::{self, ACCEPTED, REFUSED, read_text, write_text};
+use crate::member::copy::{self, ACCEPTED, MembersError, REFUSED, read_text, write_text};
 use config::SettingId;
 use net::address::{Address, Endpoint};
 use net::handshake::{self, Purpose};
@@ -163,8 +163,13 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
     stream.write_u8(if is_recorded { ACCEPTED } else { REFUSED }).await
 }
 
-async fn record(coordinator: &Coordinator, cluster: &Cluster, id: MemberId, address: String) -> Result<(), String> {
-    let member = cluster.members().get(id).cloned().ok_or("there is no such member")?;
+async fn record(
+    coordinator: &Coordinator,
+    cluster: &Cluster,
+    id: MemberId,
+    address: String,
+) -> Result<(), MembersError> {
+    let member = cluster.members().get(id).cloned().ok_or(MembersError::NoSuchMember)?;
     if member.address != address {
         copy::change(coordinator, Change::Set(Member { address: address.clone(), ..member })).await?;
         tracing::info!(member = id.0, address, "a member has a new address");

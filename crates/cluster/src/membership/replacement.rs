@@ -16,8 +16,8 @@ use super::discovery::{self, Removal, Requester};
 use super::removal;
 use crate::blobs::check;
 use crate::member::coordinator::Coordinator;
-use crate::member::copy;
-use crate::member::turn::{Turn, can_spare};
+use crate::member::copy::{self, MembersError};
+use crate::member::turn::{Obstacle, Turn, can_spare};
 use crate::member::view::{await_remaining_majority, view};
 use datadir::retirement::MemberFiles;
 use engine::cluster::{MemberState, MemberView};
@@ -26,6 +26,7 @@ use net::identity::Peer;
 use net::repeats::RepeatFilter;
 use node::cluster::Cluster;
 use replication::{Change, MemberId, Role};
+use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -136,13 +137,51 @@ async fn ask_for_removal(coordinator: &Coordinator, cluster: &Cluster, requester
         .await
 }
 
-/// Handles a request to remove a member. Returns when the removal is committed. The error is the reason.
-pub(crate) async fn remove(coordinator: &Coordinator, request: Removal) -> Result<(), String> {
+/// Why this node has not removed a member. `Display` is sent to the requester, which calls this node "the peer".
+#[derive(Debug)]
+pub(crate) enum RemovalRefusal {
+    OtherCluster,
+    NotLeader,
+    NotMember,
+    /// Another process runs as that member.
+    StillRunning,
+    LeaderDamaged,
+    NoMajority,
+    FetchingBlobFiles,
+    HasReplicas,
+    Wait(Obstacle),
+    /// This node cannot tell which blob files it lacks.
+    Unsettled(io::Error),
+    Members(MembersError),
+}
+
+impl fmt::Display for RemovalRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RemovalRefusal::OtherCluster => f.write_str("the peer belongs to another cluster"),
+            RemovalRefusal::NotLeader => f.write_str("the peer is no longer the leader"),
+            RemovalRefusal::NotMember => f.write_str("the peer is not a member"),
+            RemovalRefusal::StillRunning => f.write_str("it is still running"),
+            RemovalRefusal::LeaderDamaged => f.write_str("the leader has damaged files, and could not send a snapshot"),
+            RemovalRefusal::NoMajority => f.write_str("the other members would have no majority"),
+            RemovalRefusal::FetchingBlobFiles => f.write_str("another member is still fetching blob files"),
+            RemovalRefusal::HasReplicas => f.write_str("other shards still need it"),
+            RemovalRefusal::Wait(error) => error.fmt(f),
+            RemovalRefusal::Unsettled(error) => error.fmt(f),
+            RemovalRefusal::Members(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for RemovalRefusal {}
+
+/// Handles a request to remove a member. Returns when the removal is committed.
+pub(crate) async fn remove(coordinator: &Coordinator, request: Removal) -> Result<(), RemovalRefusal> {
     let Removal { cluster, member, instance, requester } = request;
     let view = view(&coordinator.node, &coordinator.server.settings).filter(|view| view.id == cluster.0);
-    let view = view.ok_or("the peer belongs to another cluster")?;
+    let view = view.ok_or(RemovalRefusal::OtherCluster)?;
     if !coordinator.node.cluster.as_ref().is_some_and(Cluster::serves) {
-        return Err("the peer is no longer the leader".to_owned());
+        return Err(RemovalRefusal::NotLeader);
     }
     let Some(state) = view.member(member.0).map(|known| known.state) else { return Ok(()) };
     let is_running = match coordinator.identity.book.connected(member) {
@@ -154,10 +193,11 @@ pub(crate) async fn remove(coordinator: &Coordinator, request: Removal) -> Resul
         None => false,
     };
     if is_running || member.0 == view.me {
-        return Err("it is still running".to_owned());
+        return Err(RemovalRefusal::StillRunning);
     }
     let take_turn = |is_removed| {
         Turn::take(&mut coordinator.replacement.lock(), &coordinator.cluster().members(), member, is_removed)
+            .map_err(RemovalRefusal::Wait)
     };
     if requester != Requester::Successor {
         take_turn(false)?;
@@ -166,7 +206,7 @@ pub(crate) async fn remove(coordinator: &Coordinator, request: Removal) -> Resul
         take_turn(requester == Requester::Member)?;
     }
     if requester != Requester::CheckingMember {
-        copy::change(coordinator, Change::Remove(member)).await?;
+        copy::change(coordinator, Change::Remove(member)).await.map_err(RemovalRefusal::Members)?;
         tracing::warn!(
             member = member.0,
             "removed a member whose data was lost or damaged; its node rejoins under a new number"
@@ -176,10 +216,10 @@ pub(crate) async fn remove(coordinator: &Coordinator, request: Removal) -> Resul
 }
 
 /// Checks that the other members need neither the votes nor the blob files of a running member.
-async fn check_dispensable(coordinator: &Coordinator, member: u64) -> Result<(), String> {
+async fn check_dispensable(coordinator: &Coordinator, member: u64) -> Result<(), RemovalRefusal> {
     let (node, settings) = (&coordinator.node, &coordinator.server.settings);
     if 0 < node.damage().segment_count {
-        return Err("the leader has damaged files, and could not send a snapshot".to_owned());
+        return Err(RemovalRefusal::LeaderDamaged);
     }
     // A member that has just returned does not know yet which files it lacks.
     let members = view(node, settings).map_or_else(Vec::new, |view| view.members);
@@ -187,25 +227,23 @@ async fn check_dispensable(coordinator: &Coordinator, member: u64) -> Result<(),
         // A stalled member never catches up. It waits for its own turn.
         let is_stalled = || block_in_place(|| coordinator.cluster().is_member_stalled(MemberId(other.id)));
         if !check::knows_its_files(coordinator, MemberId(other.id)).await && !is_stalled() {
-            return Err("another member is still catching up".to_owned());
+            return Err(RemovalRefusal::Wait(Obstacle::CatchingUp));
         }
     }
-    await_remaining_majority(node, settings, member).await.map_err(|_| "the other members would have no majority")?;
-    let view = view(node, settings).ok_or("the peer is not a member")?;
+    await_remaining_majority(node, settings, member).await.map_err(|_| RemovalRefusal::NoMajority)?;
+    let view = view(node, settings).ok_or(RemovalRefusal::NotMember)?;
     // A new leader may have applied names whose files it has not looked for yet.
-    block_in_place(|| coordinator.node.settle_blobs()).map_err(|error| error.to_string())?;
+    block_in_place(|| coordinator.node.settle_blobs()).map_err(RemovalRefusal::Unsettled)?;
     let has_returned =
         |other: &MemberView| members.iter().all(|before| before.id != other.id || before.state != MemberState::Alive);
     if view.members.iter().any(|other| other.id != member && other.state == MemberState::Alive && has_returned(other)) {
-        return Err("another member is still catching up".to_owned());
+        return Err(RemovalRefusal::Wait(Obstacle::CatchingUp));
     }
     let others_lack =
         view.members.iter().any(|other| other.id != member && other.lacks_blobs && other.state == MemberState::Alive);
     if others_lack || coordinator.node.blobs.store.wanted_count() != Some(0) {
-        return Err("another member is still fetching blob files".to_owned());
+        return Err(RemovalRefusal::FetchingBlobFiles);
     }
     // Under its new number, the node cannot use its replicas of other shards.
-    crate::shards::controller::drain(&coordinator.server, member)
-        .await
-        .map_err(|_| "other shards still need it".to_owned())
+    crate::shards::controller::drain(&coordinator.server, member).await.map_err(|_| RemovalRefusal::HasReplicas)
 }

@@ -11,11 +11,38 @@ use net::stream::Stream;
 use node::cluster::Cluster;
 use replication::Role;
 use std::error::Error;
+use std::fmt;
 use std::io;
 use std::path::Path;
 use tokio::task::block_in_place;
 
 type Outcome = Result<Answer, Box<dyn Error + Send + Sync>>;
+
+/// Why this node refuses a request. `Display` is sent to the tool.
+#[derive(Debug)]
+enum Refusal {
+    Unreadable,
+    Rejoining,
+    OtherCluster,
+    Leaving,
+    NoReplica(u32),
+    HasLeader(u32),
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Refusal::Unreadable => f.write_str("its member files cannot be read"),
+            Refusal::Rejoining => f.write_str("it waits to rejoin its cluster"),
+            Refusal::OtherCluster => f.write_str("it belongs to another cluster"),
+            Refusal::Leaving => f.write_str("it is already leaving its cluster"),
+            Refusal::NoReplica(shard) => write!(f, "it has no replica of shard {shard}"),
+            Refusal::HasLeader(shard) => write!(f, "shard {shard} has a leader again"),
+        }
+    }
+}
+
+impl Error for Refusal {}
 
 /// Answers one request to a member.
 pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
@@ -38,12 +65,12 @@ pub(super) async fn serve_rejoining(data_dir: &Path, mut stream: Stream) -> io::
         Request::Inventory => {
             let inventory = Inventory::read(data_dir, |_| None);
             if inventory.is_none() && rescue::has_journals(data_dir) {
-                return Err("its member files cannot be read".into());
+                return Err(Refusal::Unreadable.into());
             }
             Ok(Answer::Inventory(inventory.map(|inventory| Inventory { is_rejoining: true, ..inventory })))
         }
         Request::StoredFiles => Ok(Answer::Files(rescue::stored_files(data_dir)?)),
-        _ => Err("it waits to rejoin its cluster".into()),
+        _ => Err(Refusal::Rejoining.into()),
     });
     reply(&mut stream, outcome).await
 }
@@ -66,23 +93,23 @@ fn answer(coordinator: &Coordinator, request: &Request) -> Outcome {
     })
 }
 
-fn inventory(coordinator: &Coordinator) -> Result<Inventory, &'static str> {
+fn inventory(coordinator: &Coordinator) -> Result<Inventory, Refusal> {
     let shards = ShardManager::of(&coordinator.server);
     let log_of =
         |cluster: &Cluster| cluster.view().map(|view| OpenLog { end: view.last, has_leader: view.leader.is_some() });
     let open =
         |shard| if shard == 0 { log_of(coordinator.cluster()) } else { log_of(shards.replica(shard)?.cluster()) };
-    let mut inventory = Inventory::read(&coordinator.data_dir, open).ok_or("its member files cannot be read")?;
+    let mut inventory = Inventory::read(&coordinator.data_dir, open).ok_or(Refusal::Unreadable)?;
     inventory.shards = shards.map().active().map(|(shard, _)| shard).collect();
     inventory.contacts.extend(coordinator.identity.book.learned());
     inventory.contacts.extend(coordinator.seeds.all().cloned());
     Ok(inventory)
 }
 
-fn check_leaderless(coordinator: &Coordinator, shard: u32) -> Result<(), String> {
+fn check_leaderless(coordinator: &Coordinator, shard: u32) -> Result<(), Refusal> {
     match inventory(coordinator)?.log(shard) {
-        None => Err(format!("it has no replica of shard {shard}")),
-        Some(log) if log.has_leader => Err(format!("shard {shard} has a leader again")),
+        None => Err(Refusal::NoReplica(shard)),
+        Some(log) if log.has_leader => Err(Refusal::HasLeader(shard)),
         Some(_) => Ok(()),
     }
 }
@@ -91,14 +118,14 @@ fn check_leaderless(coordinator: &Coordinator, shard: u32) -> Result<(), String>
 fn accept(coordinator: &Coordinator, order: &Order) -> Outcome {
     let identity = &coordinator.identity;
     if order.history.former(identity.cluster).is_none() {
-        return Err("it belongs to another cluster".into());
+        return Err(Refusal::OtherCluster.into());
     }
     if order.is_listed && order.members.role(identity.member) == Some(Role::Voter) {
         check_leaderless(coordinator, 0)?;
     }
     // Of two commands at the same time, only one succeeds.
     if !coordinator.begin_leaving() {
-        return Err("it is already leaving its cluster".into());
+        return Err(Refusal::Leaving.into());
     }
     if let Err(error) = order.store(&coordinator.data_dir) {
         coordinator.is_leaving.store(false, std::sync::atomic::Ordering::Release);

@@ -19,6 +19,7 @@ use sharding::controller::{Controller, Effect, Input, Task};
 use sharding::node_of;
 use sharding::reports::Plan;
 use sharding::steps::Progress;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -137,11 +138,32 @@ impl Runner {
     }
 }
 
+/// A node that is to be removed still has replicas. `Display` is the error reply.
+#[derive(Debug)]
+pub(crate) struct ReplicasRemain {
+    node: NodeId,
+    shards: Vec<u32>,
+}
+
+impl fmt::Display for ReplicasRemain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shards: Vec<String> = self.shards.iter().map(u32::to_string).collect();
+        write!(
+            f,
+            "TRYAGAIN member {} still has replicas of these shards: {}. `larder cluster shards` shows their moves",
+            self.node,
+            shards.join(", ")
+        )
+    }
+}
+
+impl std::error::Error for ReplicasRemain {}
+
 /// Returns when no shard other than 0 has a replica on a node that is to be removed.
 ///
 /// # Errors
-/// An error reply. The request must be repeated within a minute for the replicas to keep moving.
-pub(crate) async fn drain(server: &Server, node: NodeId) -> Result<(), String> {
+/// The request must be repeated within a minute for the replicas to keep moving.
+pub(crate) async fn drain(server: &Server, node: NodeId) -> Result<(), ReplicasRemain> {
     let (shards, begun) = (ShardManager::of(server), Instant::now());
     loop {
         let map = shards.map();
@@ -157,15 +179,12 @@ pub(crate) async fn drain(server: &Server, node: NodeId) -> Result<(), String> {
                 .is_none_or(|led| led.lead.members.list.iter().any(|(member, _)| node_of(*member) == node))
         };
         let numbers = map.active().skip(1).map(|(number, _)| number).chain(map.pending.keys().copied());
-        let left: Vec<String> = numbers.filter(may_have).map(|shard| shard.to_string()).collect();
+        let left: Vec<u32> = numbers.filter(may_have).collect();
         if left.is_empty() {
             return Ok(());
         }
         if DRAIN_TIME_MAX < begun.elapsed() {
-            return Err(format!(
-                "TRYAGAIN member {node} still has replicas of these shards: {}. `larder cluster shards` shows their moves",
-                left.join(", ")
-            ));
+            return Err(ReplicasRemain { node, shards: left });
         }
         sleep(TICK).await;
     }

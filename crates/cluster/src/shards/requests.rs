@@ -4,7 +4,7 @@
 
 use super::ShardManager;
 use super::controller::edit_map;
-use super::notifications::ensure_not_notified;
+use super::notifications::{NotificationError, ensure_not_notified};
 use base::{DB_COUNT, DbId};
 use config::{SettingId, Settings};
 use engine::Host;
@@ -15,10 +15,13 @@ use node::manifest::Features;
 use parking_lot::Mutex;
 use service::Server;
 use service::blob_io::upload::run_blocking;
-use service::executor::Executor;
+use service::catalog::CatalogError;
+use service::executor::{ErrorReply, Executor};
+use service::hooks::ReachError;
 use service::shards::databases::Topic;
 use sharding::ShardMap;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -79,22 +82,43 @@ impl ShardManager {
     }
 }
 
+/// Why the setting `spread` is refused.
+#[derive(Debug)]
+pub enum SettingError {
+    /// This value is not a list of databases.
+    Invalid(String),
+    /// It names a database, but this is a single node.
+    NoCluster,
+}
+
+impl fmt::Display for SettingError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SettingError::Invalid(text) => {
+                write!(f, "`spread` takes numbers of databases from 0 to 15, separated by commas, not `{text}`")
+            }
+            SettingError::NoCluster => {
+                f.write_str("`spread` needs a cluster; set `cluster-port`, `cluster-peers` or `join`")
+            }
+        }
+    }
+}
+
+impl std::error::Error for SettingError {}
+
 /// One bit for each database in the setting `spread`.
-fn configured_dbs(settings: &Settings) -> Result<u16, String> {
+fn configured_dbs(settings: &Settings) -> Result<u16, SettingError> {
     let text = settings.text(SPREAD);
     let bit = |word: &str| word.parse().ok().filter(|db: &usize| *db < DB_COUNT).map(|db| 1 << db);
     let words = text.split([',', ' ']).filter(|word| !word.is_empty());
     let dbs = words.map(bit).try_fold(0, |dbs, db| Some(dbs | db?));
-    dbs.ok_or_else(|| format!("`spread` takes numbers of databases from 0 to 15, separated by commas, not `{text}`"))
+    dbs.ok_or(SettingError::Invalid(text))
 }
 
 /// Checks the setting `spread`.
-///
-/// # Errors
-/// A sentence that says what is wrong.
-pub fn check_settings(settings: &Settings, is_member: bool) -> Result<(), String> {
+pub fn check_settings(settings: &Settings, is_member: bool) -> Result<(), SettingError> {
     if configured_dbs(settings)? != 0 && !is_member {
-        return Err("`spread` needs a cluster; set `cluster-port`, `cluster-peers` or `join`".to_owned());
+        return Err(SettingError::NoCluster);
     }
     Ok(())
 }
@@ -129,15 +153,87 @@ pub(super) async fn apply_setting(server: &Arc<Server>) {
     }
 }
 
-/// Carries out CLUSTER DETACH or CLUSTER SPREAD at the leader of shard 0.
-///
-/// # Errors
-/// An error reply.
-pub(crate) async fn request(server: &Arc<Server>, ShardRequest { db, goal, mode }: ShardRequest) -> Result<(), String> {
-    if !server.node.features.is_enabled(Features::SHARDS) {
-        return Err("ERR shards need the feature `shards`; run `larder cluster upgrade` first".to_owned());
+/// Why a database does not get a goal. `Display` is the error reply.
+#[derive(Debug)]
+pub(crate) enum GoalError {
+    NeedsFeature,
+    FollowsPrimary,
+    OnePartition,
+    AlreadySpread(DbId),
+    /// It has this many shards, which is more than the goal.
+    HasMoreShards(DbId, u16),
+    NeedsNoTrial(DbId),
+    /// It has keys, and no trial covers the goal.
+    Untried(DbId, Goal),
+    TrialFailed(DbId, Goal, TrialCount),
+    /// A protocol has refused it, on this node or on the database's leader.
+    Protocol(ErrorReply),
+    Notification(NotificationError),
+    /// That leader was not asked, or has not answered.
+    Unreachable(ReachError),
+    Catalog(CatalogError),
+}
+
+impl fmt::Display for GoalError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            GoalError::NeedsFeature => {
+                f.write_str("ERR shards need the feature `shards`; run `larder cluster upgrade` first")
+            }
+            GoalError::FollowsPrimary => {
+                f.write_str("ERR this cluster follows a Redis primary; run `larder cluster upgrade` first")
+            }
+            GoalError::OnePartition => f.write_str("ERR a spread database needs at least two `partitions`"),
+            GoalError::AlreadySpread(DbId(db)) => write!(f, "ERR database {db} is spread, and shards never join again"),
+            GoalError::HasMoreShards(DbId(db), count) => {
+                write!(f, "ERR database {db} has {count} shards already, and shards never join again")
+            }
+            GoalError::NeedsNoTrial(DbId(db)) => {
+                write!(f, "ERR database {db} needs no trial: it has this goal already")
+            }
+            GoalError::Untried(DbId(db), goal) => write!(
+                f,
+                "ERR database {db} has keys, and some commands of its clients may be refused afterwards. Count them with \
+                 `larder cluster {} {db} --try`, or add --force",
+                verb(*goal)
+            ),
+            GoalError::TrialFailed(DbId(db), goal, TrialCount { refused_count, seconds, last_error, .. }) => write!(
+                f,
+                "ERR in {seconds} seconds, {refused_count} commands would have been refused, the last one with \"{last_error}\". \
+                 Change the application and begin a new trial, or run `larder cluster {} {db} --force`",
+                verb(*goal)
+            ),
+            GoalError::Protocol(error) => error.fmt(f),
+            GoalError::Notification(error) => error.fmt(f),
+            GoalError::Unreachable(source) => write!(f, "TRYAGAIN {source}"),
+            GoalError::Catalog(error) => error.fmt(f),
+        }
     }
-    let (map, number) = (server.shards().map(), db.0);
+}
+
+impl std::error::Error for GoalError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            GoalError::Unreachable(source) => Some(source),
+            _ => None,
+        }
+    }
+}
+
+/// The subcommand of `larder cluster` that sets a goal.
+fn verb(goal: Goal) -> &'static str {
+    if goal == Goal::Detached { "detach" } else { "spread" }
+}
+
+/// Carries out CLUSTER DETACH or CLUSTER SPREAD at the leader of shard 0.
+pub(crate) async fn request(
+    server: &Arc<Server>,
+    ShardRequest { db, goal, mode }: ShardRequest,
+) -> Result<(), GoalError> {
+    if !server.node.features.is_enabled(Features::SHARDS) {
+        return Err(GoalError::NeedsFeature);
+    }
+    let map = server.shards().map();
     let present = match (map.kinds().is_detached(db), map.kinds().is_spread(db)) {
         (false, _) => None,
         (true, false) => Some(Goal::Detached),
@@ -149,15 +245,15 @@ pub(crate) async fn request(server: &Arc<Server>, ShardRequest { db, goal, mode 
             map.goals.remove(&db);
             map.goals.extend(present.map(|goal| (db, goal)));
         };
-        return edit_map(server, withdraw).await.map_err(|error| error.to_string());
+        return edit_map(server, withdraw).await.map_err(GoalError::Catalog);
     }
     let accepted = map.goals.get(&db).copied().or(present);
     let is_new = match (accepted, present, goal) {
         (Some(Goal::Spread(_)), _, Goal::Detached) => {
-            return Err(format!("ERR database {number} is spread, and shards never join again"));
+            return Err(GoalError::AlreadySpread(db));
         }
         (_, Some(Goal::Spread(now)), Goal::Spread(count @ 1..)) if count < now => {
-            return Err(format!("ERR database {number} has {now} shards already, and shards never join again"));
+            return Err(GoalError::HasMoreShards(db, now));
         }
         (None, ..) | (Some(Goal::Detached), _, Goal::Spread(_)) => true,
         _ => false,
@@ -166,7 +262,7 @@ pub(crate) async fn request(server: &Arc<Server>, ShardRequest { db, goal, mode 
         check_allowed(server, db, goal).await?;
     }
     match mode {
-        Mode::Trial if !is_new => Err(format!("ERR database {number} needs no trial: it has this goal already")),
+        Mode::Trial if !is_new => Err(GoalError::NeedsNoTrial(db)),
         Mode::Trial => begin_trial(server, db, goal).await,
         _ => {
             if is_new && mode == Mode::Checked {
@@ -176,14 +272,14 @@ pub(crate) async fn request(server: &Arc<Server>, ShardRequest { db, goal, mode 
                 map.trials.remove(&db);
                 map.goals.insert(db, goal);
             };
-            edit_map(server, commit).await.map_err(|error| error.to_string())?;
+            edit_map(server, commit).await.map_err(GoalError::Catalog)?;
             // Clients are refused from now on, but one may have come since the first check.
             if is_new && let Err(refusal) = check_users(server, db, goal).await {
                 let restore = |map: &mut ShardMap| {
                     map.goals.remove(&db);
                     map.goals.extend(accepted.map(|goal| (db, goal)));
                 };
-                return edit_map(server, restore).await.map_err(|error| error.to_string()).and(Err(refusal));
+                return edit_map(server, restore).await.map_err(GoalError::Catalog).and(Err(refusal));
             }
             Ok(())
         }
@@ -191,9 +287,9 @@ pub(crate) async fn request(server: &Arc<Server>, ShardRequest { db, goal, mode 
 }
 
 /// Returns when the leader of the database counts, so that the commands that follow are counted.
-async fn begin_trial(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), String> {
+async fn begin_trial(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), GoalError> {
     let tried = if goal == Goal::Detached { goal } else { Goal::Spread(0) };
-    edit_map(server, |map| _ = map.trials.insert(db, tried)).await.map_err(|error| error.to_string())?;
+    edit_map(server, |map| _ = map.trials.insert(db, tried)).await.map_err(GoalError::Catalog)?;
     let begun = Instant::now();
     while ShardManager::of(server).trial_count(db).is_none() && begun.elapsed() < TRIAL_START_MAX {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -202,50 +298,43 @@ async fn begin_trial(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), S
 }
 
 /// Refuses a goal that FORCE does not allow either.
-async fn check_allowed(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), String> {
+async fn check_allowed(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), GoalError> {
     if server.role() != Role::Primary && !server.has_wide_transactions() {
-        return Err("ERR this cluster follows a Redis primary; run `larder cluster upgrade` first".to_owned());
+        return Err(GoalError::FollowsPrimary);
     }
     if goal != Goal::Detached && server.node.manifest.partition_count < 2 {
-        return Err("ERR a spread database needs at least two `partitions`".to_owned());
+        return Err(GoalError::OnePartition);
     }
     for protocol in server.protocols() {
-        protocol.check_goal(db, goal).await.map_err(|error| error.to_string())?;
+        protocol.check_goal(db, goal).await.map_err(GoalError::Protocol)?;
     }
     check_users(server, db, goal).await
 }
 
 /// Refuses a goal that a bucket notification, AMQP or gearman stands against. The split checks this again during its hold.
-async fn check_users(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), String> {
+async fn check_users(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), GoalError> {
     let main = Arc::clone(server);
-    run_blocking(move || ensure_not_notified(&main, db)).await?;
+    run_blocking(move || ensure_not_notified(&main, db)).await.map_err(GoalError::Notification)?;
     if goal == Goal::Detached {
         return Ok(());
     }
     match server.ask_leader(db, Topic::Spread, &[]).await {
         Ok(refusal) if refusal.is_empty() => Ok(()),
-        Ok(refusal) => Err(String::from_utf8_lossy(&refusal).into_owned()),
+        Ok(refusal) => Err(GoalError::Protocol(ErrorReply::new(refusal))),
         Err(_) if server.shards().kinds().is_spread(db) => Ok(()),
-        Err(reason) => Err(format!("TRYAGAIN {reason}")),
+        Err(reason) => Err(GoalError::Unreachable(reason)),
     }
 }
 
 /// Refuses a goal for a database with keys, unless a trial has shown that its clients keep working.
-async fn check_trial(server: &Arc<Server>, map: &ShardMap, db: DbId, goal: Goal) -> Result<(), String> {
-    let (number, verb) = (db.0, if goal == Goal::Detached { "detach" } else { "spread" });
+async fn check_trial(server: &Arc<Server>, map: &ShardMap, db: DbId, goal: Goal) -> Result<(), GoalError> {
     let covers = |tried: &Goal| goal == Goal::Detached || *tried != Goal::Detached;
     match ShardManager::of(server).trial_count(db).filter(|_| map.trials.get(&db).is_some_and(covers)) {
         Some(TrialCount { refused_count: 0, .. }) => Ok(()),
-        Some(TrialCount { refused_count, seconds, last_error, .. }) => Err(format!(
-            "ERR in {seconds} seconds, {refused_count} commands would have been refused, the last one with \"{last_error}\". \
-             Change the application and begin a new trial, or run `larder cluster {verb} {number} --force`"
-        )),
+        Some(count) => Err(GoalError::TrialFailed(db, goal, count)),
         None if Executor::maintenance(server, db).query(&[b"DBSIZE"]).await.is_ok_and(|size| size.integer() == 0) => {
             Ok(())
         }
-        None => Err(format!(
-            "ERR database {number} has keys, and some commands of its clients may be refused afterwards. Count them with \
-             `larder cluster {verb} {number} --try`, or add --force"
-        )),
+        None => Err(GoalError::Untried(db, goal)),
     }
 }

@@ -186,7 +186,7 @@ async fn check_users(parent: &Arc<Server>, share: Share) -> io::Result<()> {
     let (server, db) = (Arc::clone(parent), share.db());
     let failed = |reply: String| io::Error::other(reply.strip_prefix("ERR ").unwrap_or(&reply));
     if parent.shard() == 0 {
-        run_blocking(move || ensure_not_notified(&server, db).map_err(failed)).await?;
+        run_blocking(move || ensure_not_notified(&server, db).map_err(|error| failed(error.to_string()))).await?;
     }
     if share.is_spread {
         timeout(HOLD_TIME_MAX, super::brokers::check_brokers(parent, db))

@@ -11,9 +11,11 @@ use net::stream::Stream;
 use node::Node;
 use node::cluster::Cluster;
 use service::Server;
+use std::fmt;
 use std::io;
 use std::time::Duration;
 use tokio::task::block_in_place;
+use values::error::ReadError;
 
 /// Longest wait for the writes that the leader's summary shows.
 pub(super) const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(15);
@@ -22,6 +24,39 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const IDLE_TIME_MAX: Duration = Duration::from_mins(30);
 /// Most keys in an answer. A member that has more in a range answers for a part of it.
 const ANSWER_KEYS_MAX: usize = 4 * RANGE_KEYS_MAX;
+
+/// Why this member takes no part in a comparison. `Display` is sent to the leader, for its report.
+#[derive(Debug)]
+enum Exclusion {
+    OtherNode,
+    OtherScheme,
+    FewerPartitions,
+    Behind,
+    Reloading,
+    Unreadable(ReadError),
+}
+
+impl fmt::Display for Exclusion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Exclusion::OtherNode => f.write_str("another node has its address"),
+            Exclusion::OtherScheme => f.write_str("its release or platform computes other checksums"),
+            Exclusion::FewerPartitions => f.write_str("it has fewer partitions"),
+            Exclusion::Behind => f.write_str("it is too far behind"),
+            Exclusion::Reloading => f.write_str("it was reloading its data"),
+            Exclusion::Unreadable(source) => write!(f, "it cannot read a value: {source}"),
+        }
+    }
+}
+
+impl std::error::Error for Exclusion {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Exclusion::Unreadable(source) => Some(source),
+            _ => None,
+        }
+    }
+}
 
 /// Answers requests until the leader disconnects.
 pub(crate) async fn serve(server: &Server, mut stream: Stream) -> io::Result<()> {
@@ -33,35 +68,34 @@ pub(crate) async fn serve(server: &Server, mut stream: Stream) -> io::Result<()>
         let server = replica.as_ref().map_or(server, |replica| &*replica.server);
         let Some(cluster) = &server.node.cluster else { return Ok(()) };
         let answer = match request {
-            _ if (cluster_id, member) != (cluster.members().cluster, cluster.me()) => {
-                Answer::Refused("another node has its address".to_owned())
-            }
-            Request::Compare(summary) => compare(&server.node, cluster, summary).await.unwrap_or_else(Answer::Refused),
-            Request::Store(_) if server.shard() != 0 => Answer::Agreed,
+            _ if (cluster_id, member) != (cluster.members().cluster, cluster.me()) => Err(Exclusion::OtherNode),
+            Request::Compare(summary) => compare(&server.node, cluster, summary).await,
+            Request::Store(_) if server.shard() != 0 => Ok(Answer::Agreed),
             Request::Store(report) => {
                 Verifier::of(server).store(report);
-                Answer::Agreed
+                Ok(Answer::Agreed)
             }
         };
+        let answer = answer.unwrap_or_else(|exclusion| Answer::Refused(exclusion.to_string()));
         message::send(&mut stream, &answer.encode()).await?;
     }
 }
 
-async fn compare(node: &Node, cluster: &Cluster, summary: Summary) -> Result<Answer, String> {
+async fn compare(node: &Node, cluster: &Cluster, summary: Summary) -> Result<Answer, Exclusion> {
     if summary.scheme != scheme() {
-        return Err("its release or platform computes other checksums".to_owned());
+        return Err(Exclusion::OtherScheme);
     }
     if node.keyspace.partition_count() <= summary.partition.0 {
-        return Err("it has fewer partitions".to_owned());
+        return Err(Exclusion::FewerPartitions);
     }
     let caught_up = tokio::time::timeout(CATCH_UP_TIME_MAX, catch_up(node, cluster, &summary));
-    let generation = caught_up.await.map_err(|_| "it is too far behind")?;
+    let generation = caught_up.await.map_err(|_| Exclusion::Behind)?;
     let own =
         block_in_place(|| node.range_checksums(summary.partition, summary.range.clone(), ANSWER_KEYS_MAX, usize::MAX));
     if cluster.follower_generation() != Some(generation) {
-        return Err("it was reloading its data".to_owned());
+        return Err(Exclusion::Reloading);
     }
-    let own = own.map_err(|error| format!("it cannot read a value: {error}"))?;
+    let own = own.map_err(Exclusion::Unreadable)?;
     let is_equal = own.end == summary.range.end && message::digest(&own.keys) == summary.digest;
     Ok(if is_equal { Answer::Agreed } else { Answer::Keys { end: own.end, keys: own.keys } })
 }

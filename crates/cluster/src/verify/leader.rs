@@ -30,6 +30,7 @@ use node::manifest::Features;
 use replication::{ClusterId, Member, MemberId, Members};
 use service::Server;
 use sharding::node_of;
+use std::fmt;
 use std::io;
 use std::time::Duration;
 use tokio::task::{JoinSet, block_in_place};
@@ -49,7 +50,42 @@ const ANSWER_TIME_MAX: Duration = CATCH_UP_TIME_MAX.saturating_mul(2);
 const SLOWNESS_MAX: u32 = 10;
 /// Longest time to connect to a member, or to send it a report.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
-const DEPOSED: &str = "the leader has changed; try again";
+
+/// Why a comparison has no result.
+#[derive(Debug)]
+pub(crate) enum CompareError {
+    NoCluster,
+    NeedsFeature,
+    OneReplica,
+    Stopping,
+    /// This node has not led from the start to the end.
+    Deposed,
+    Unreadable(ReadError),
+}
+
+impl fmt::Display for CompareError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CompareError::NoCluster => f.write_str("this node does not belong to a cluster"),
+            CompareError::NeedsFeature => {
+                f.write_str("the feature replica-digests is not enabled; run `larder cluster upgrade`")
+            }
+            CompareError::OneReplica => f.write_str("the cluster has only one member with keys"),
+            CompareError::Stopping => f.write_str("the node is stopping"),
+            CompareError::Deposed => f.write_str("the leader has changed; try again"),
+            CompareError::Unreadable(source) => write!(f, "the leader cannot read a value: {source}"),
+        }
+    }
+}
+
+impl std::error::Error for CompareError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            CompareError::Unreadable(source) => Some(source),
+            _ => None,
+        }
+    }
+}
 
 /// How fast a comparison runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -75,21 +111,21 @@ pub(super) struct Comparison<'s> {
 }
 
 impl<'s> Comparison<'s> {
-    /// Prepares a comparison. The error says why there can be none.
-    pub(super) fn new(server: &'s Server) -> Result<Comparison<'s>, String> {
+    /// Prepares a comparison.
+    pub(super) fn new(server: &'s Server) -> Result<Comparison<'s>, CompareError> {
         let node = &*server.node;
         let (Some(cluster), Some(credentials)) = (&node.cluster, server.cluster_credentials()) else {
-            return Err("this node does not belong to a cluster".to_owned());
+            return Err(CompareError::NoCluster);
         };
         let (members, epoch) = (cluster.members(), node.leader_epoch());
         if !node.features.is_enabled(Features::REPLICA_DIGESTS) {
-            return Err("the feature replica-digests is not enabled; run `larder cluster upgrade`".to_owned());
+            return Err(CompareError::NeedsFeature);
         }
         if members.replicas().count() < 2 {
-            return Err("the cluster has only one member with keys".to_owned());
+            return Err(CompareError::OneReplica);
         }
         if !epoch.leads() {
-            return Err(DEPOSED.to_owned());
+            return Err(CompareError::Deposed);
         }
         let tally = Tally::new(&members);
         let main = (server.shard() != 0).then(|| server.main());
@@ -97,7 +133,7 @@ impl<'s> Comparison<'s> {
         Ok(Comparison { node, cluster, credentials, members, nodes, epoch, peers: Vec::new(), tally })
     }
 
-    pub(super) async fn run(mut self, pace: Pace) -> Result<Report, String> {
+    pub(super) async fn run(mut self, pace: Pace) -> Result<Report, CompareError> {
         for member in self.members.replicas().filter(|member| member.id != self.cluster.me()) {
             let node = self.nodes.as_ref().and_then(|nodes| nodes.get(MemberId(node_of(member.id))));
             match connect(node.unwrap_or(member), self.credentials).await {
@@ -122,13 +158,14 @@ impl<'s> Comparison<'s> {
     }
 
     /// Compares the range that begins at `start`. Returns its end.
-    async fn compare_range(&mut self, partition: PartitionId, start: u64) -> Result<u64, String> {
+    async fn compare_range(&mut self, partition: PartitionId, start: u64) -> Result<u64, CompareError> {
         let (node, begun) = (self.node, Instant::now());
         let own =
             block_in_place(|| node.range_checksums(partition, start..POSITION_END, RANGE_KEYS_MAX, RANGE_BYTES_MAX));
-        let (own, time_max) = (own.map_err(unreadable)?, ANSWER_TIME_MAX + begun.elapsed() * SLOWNESS_MAX);
-        self.cluster.settle(self.epoch, own.revealed).await.map_err(|_| DEPOSED)?;
-        let entry = block_in_place(|| self.cluster.view()).ok_or("the node is stopping")?.last.index;
+        let (own, time_max) =
+            (own.map_err(CompareError::Unreadable)?, ANSWER_TIME_MAX + begun.elapsed() * SLOWNESS_MAX);
+        self.cluster.settle(self.epoch, own.revealed).await.map_err(|_| CompareError::Deposed)?;
+        let entry = block_in_place(|| self.cluster.view()).ok_or(CompareError::Stopping)?.last.index;
         let (range, digest) = (start..own.end, message::digest(&own.keys));
         let summary = Summary { scheme: scheme(), partition, range, version: own.finished_at, entry, digest };
         let (answers, end) = self.ask_all(summary, time_max).await;
@@ -137,7 +174,7 @@ impl<'s> Comparison<'s> {
         lists.extend(answers.iter().map(|(member, keys)| (*member, keys.as_deref().unwrap_or(&own.keys))));
         let (mut proven, mut skipped_count) = (Vec::new(), 0);
         for difference in differences(&lists, end) {
-            if self.is_proven(partition, &own, &difference).map_err(unreadable)? {
+            if self.is_proven(partition, &own, &difference).map_err(CompareError::Unreadable)? {
                 proven.push(difference);
             } else if difference.id != KeyId::PARTITION && difference.states[0].1.is_some() {
                 skipped_count += 1;
@@ -145,7 +182,7 @@ impl<'s> Comparison<'s> {
         }
         let is_confirmed = proven.is_empty() || self.cluster.confirm_leadership().await.is_ok();
         if !is_confirmed || node.leader_epoch() != self.epoch {
-            return Err(DEPOSED.to_owned());
+            return Err(CompareError::Deposed);
         }
         let key_count = own.keys.iter().filter(|key| key.id != KeyId::PARTITION && key.id.position() < end).count();
         self.tally.count_keys((key_count as u64).saturating_sub(skipped_count), skipped_count);
@@ -236,9 +273,4 @@ async fn exchange(stream: &mut Stream, request: &[u8], time_max: Duration) -> io
 
 fn unreachable(error: &io::Error) -> String {
     format!("it cannot be reached: {error}")
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
-fn unreadable(error: ReadError) -> String {
-    format!("the leader cannot read a value: {error}")
 }

@@ -22,7 +22,7 @@ mod report;
 pub(crate) mod shards;
 mod tally;
 
-use self::leader::{Comparison, Pace};
+use self::leader::{CompareError, Comparison, Pace};
 use self::report::Report;
 use config::SettingId;
 use node::manifest::Features;
@@ -72,11 +72,8 @@ impl Verifier {
     }
 }
 
-/// The result of a new comparison if `runs_now`, else that of the last one. The error is an error reply.
-///
-/// # Errors
-/// The cluster is not upgraded or has one member, this node does not lead until the end, or it cannot read a value.
-pub(crate) async fn report(server: &Server, runs_now: bool) -> Result<Option<Arc<Report>>, String> {
+/// The result of a new comparison if `runs_now`, else that of the last one.
+pub(crate) async fn report(server: &Server, runs_now: bool) -> Result<Option<Arc<Report>>, CompareError> {
     if !runs_now {
         return Ok(Verifier::of(server).report());
     }
@@ -84,14 +81,10 @@ pub(crate) async fn report(server: &Server, runs_now: bool) -> Result<Option<Arc
     let (_running, ()) = tokio::join!(biased; Verifier::of(server).running.lock(), async {
         Verifier::of(server).cancel.notify_waiters();
     });
-    let report = match Comparison::new(server) {
-        Ok(comparison) => compare(server, comparison, Pace::Full).await,
-        Err(reason) => Err(reason),
-    };
-    report.map(Some).map_err(|reason| format!("ERR cannot compare the members: {reason}"))
+    compare(server, Comparison::new(server)?, Pace::Full).await.map(Some)
 }
 
-async fn compare(server: &Server, comparison: Comparison<'_>, pace: Pace) -> Result<Arc<Report>, String> {
+async fn compare(server: &Server, comparison: Comparison<'_>, pace: Pace) -> Result<Arc<Report>, CompareError> {
     let mut report = comparison.run(pace).await?;
     shards::compare_all(server, &mut report, pace).await;
     if let Some(earlier) = Verifier::of(server).report() {

@@ -5,7 +5,7 @@
 //! answer    1 report | 2 error | 3            3: the shard has only one replica
 //! ```
 
-use super::leader::{Comparison, Pace};
+use super::leader::{CompareError, Comparison, Pace};
 use super::report::{MemberResult, Report, Verdict};
 use crate::shards::ShardManager;
 use base::{Reader, Truncated};
@@ -18,7 +18,7 @@ pub(crate) async fn answer(main: &Server, body: &[u8]) -> Result<Vec<u8>, Trunca
     let mut reader = Reader::new(body);
     let (shard, pace) = (reader.u32()?, if reader.u8()? == 0 { Pace::Full } else { Pace::Background });
     let compared = match ShardManager::of(main).replica(shard) {
-        None => Err("the leader has changed; try again".to_owned()),
+        None => Err(CompareError::Deposed),
         Some(replica) if replica.cluster().members().replicas().count() < 2 => return Ok(vec![3]),
         Some(replica) => async { Comparison::new(&replica.server)?.run(pace).await }.await,
     };
@@ -28,7 +28,7 @@ pub(crate) async fn answer(main: &Server, body: &[u8]) -> Result<Vec<u8>, Trunca
             report.encode(&mut out);
             out
         }
-        Err(reason) => [&[2], reason.as_bytes()].concat(),
+        Err(reason) => [&[2], reason.to_string().as_bytes()].concat(),
     })
 }
 
