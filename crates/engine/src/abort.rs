@@ -10,67 +10,24 @@
 //! Invariant: whatever a handler does outside the keyspace for a change waits for the commit ([`Call::at_end`]), or the command is
 //! not [reversible](is_reversible).
 
+use crate::attributes::{Flags, Group, Scope};
 use crate::call::Call;
-use crate::catching::Catching;
-use crate::error::{Error, Limit};
+use crate::error::{EXHAUSTED, Error, Limit, refuse};
 use crate::footprint::{keys_of, quoted};
-use crate::host::{Host, JobEvent};
-use crate::nested::{Observer, Origin};
-use crate::quotas::databases::Writes;
-use crate::refuse;
+use crate::host::JobEvent;
+use crate::observer::Origin;
 use crate::reserve::{LARGE_BYTES, claim_of};
-use crate::room::EXHAUSTED;
-use crate::run::Resolved;
-use crate::spec::{Flags, Group, Scope};
-use base::DbId;
-use keyspace::Savepoint;
+use crate::table::Resolved;
+use crate::undo::{Point, Undo};
 use keyspace::tx::reserve::{Claim, RECORD_FRAME_BYTES};
+
+pub use crate::undo::Ending;
 
 /// The commands about the server or the connection that change nothing but data.
 const REVERSIBLE: &[&str] = &[
     "atomic", "command", "echo", "flushall", "flushdb", "info", "lastsave", "ping", "publish", "pubsub", "select",
     "spublish", "swapdb", "time", "unwatch",
 ];
-
-/// How a transaction has ended.
-#[derive(Clone, Copy)]
-pub enum Ending<'e> {
-    /// It commits.
-    Commit(&'e dyn Host, &'e dyn Observer),
-    /// The changes were undone.
-    Abort(&'e dyn Host),
-}
-
-type Action = Box<dyn FnOnce(Ending<'_>) + Send>;
-
-/// A call whose changes can be undone.
-#[derive(Default)]
-pub(crate) struct Undo {
-    start: Point,
-    /// Why it aborts, once a step has failed.
-    pub(crate) cause: Option<Error>,
-    /// The size of the undo log and the changes when the process last had memory for them.
-    pub(crate) checked_bytes: usize,
-    /// Every error of a queued command aborts it.
-    pub(crate) is_atomic: bool,
-    /// Whether a script is running, and has the flag `atomic`.
-    is_script_atomic: Option<bool>,
-    /// It will be undone in any case.
-    pub(crate) is_trial: bool,
-    /// The weakest right to the reserve of a full disk among its writes, as far as it matters.
-    claim: Option<Claim>,
-    pub(crate) writes: Writes,
-    pub(crate) catching: Catching,
-    actions: Vec<Action>,
-}
-
-/// A state to which a call can return.
-#[derive(Default)]
-pub struct Point {
-    keys: Savepoint,
-    db: DbId,
-    action_count: usize,
-}
 
 /// Whether an abort undoes all that a command does.
 pub fn is_reversible(Resolved { row, spec }: Resolved) -> bool {

@@ -5,19 +5,21 @@
 //! Invariant: the method, and so each refusal, depends on the slots of the keys and never on their shards.
 
 use crate::abort::is_reversible;
+use crate::attributes::{Group, Scope};
 use crate::call::Call;
-use crate::error::{Error, Limit};
+use crate::error::{Error, Limit, refuse};
 use crate::footprint::{Conflict, Footprint, keys_of, quoted};
-use crate::nested::Origin;
+use crate::observer::Origin;
 use crate::random::Random;
-use crate::refuse;
 use crate::route::{Data, Dispatch};
-use crate::run::Resolved;
-use crate::spec::{Group, Scope, Spec};
+use crate::spec::Spec;
+use crate::table::Resolved;
 use base::DbId;
 use keyspace::{Kind, Tx};
 use wire::args::Args;
 use wire::reply::Protocol;
+
+pub use crate::state::Draws;
 
 /// The reason why a transaction with blobs and a script cannot run on copies.
 pub const NOT_WITH_BLOBS: Error = Error::at(
@@ -153,15 +155,6 @@ impl KeyUse {
             _ => KeyUse::Combined,
         }
     }
-}
-
-/// The time and the random numbers of a run on copies. With the same draws and the same replies, a script repeats its commands.
-#[derive(Clone, Copy, Debug)]
-pub struct Draws {
-    /// What TIME returns next.
-    pub time_us: i64,
-    /// The seed of the next random number.
-    pub seed: u64,
 }
 
 /// What a command depends on besides its arguments, its key and the time.

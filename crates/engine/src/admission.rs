@@ -6,15 +6,17 @@
 //! those locks after they have changed what is checked here.
 
 use crate::across::{Method, ensure_no_queue, has_script, keys_to_copy, measure_copies};
+use crate::attributes::{Flags, Keys, Scope};
 use crate::call::Call;
 use crate::error::Error;
 use crate::footprint::{Conflict, Footprint, Kinds, key_set_of, keys_of};
 use crate::host::Host;
+use crate::outcome::Retry;
 use crate::route::Dispatch;
-use crate::run::{Resolved, Retry};
-use crate::scripts::run::Located;
+use crate::scripts::located::Located;
 use crate::session::{PipelineWrites, Session};
-use crate::spec::{Flags, Keys, Scope, Spec};
+use crate::spec::Spec;
+use crate::table::Resolved;
 use crate::touches::Dbs;
 use crate::transaction::Transaction;
 use base::{DB_COUNT, DbId};

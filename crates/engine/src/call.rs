@@ -6,14 +6,14 @@ use crate::footprint::Footprint;
 use crate::host::{Host, Unblock};
 use crate::level::Level;
 use crate::migration::Migration;
-use crate::nested::Observer;
-use crate::runner::Mode;
-use crate::scripts::debug::Debugging;
+use crate::mode::Mode;
+use crate::observer::Observer;
+use crate::scripts::debugging::Debugging;
 use crate::session::Session;
 use crate::slices::Begun;
 use crate::state::CommandState;
 use crate::table::Table;
-use crate::waiting::Waiter;
+use crate::waiter::Waiter;
 use base::TimeMs;
 use base::number::parse_i64;
 use journal::Position;
@@ -105,7 +105,7 @@ pub enum Await {
     /// The placement of the blob files is known (CLUSTER BLOBS).
     ClusterBlobs,
     /// The catalog has changed, and all ALIVE members know it (ACL SETUSER, …).
-    Catalog(Box<crate::acl::catalog::Edit>),
+    Catalog(Box<crate::acl::edit::Edit>),
     /// The other members have said whether they support the pending features (CLUSTER FEATURES).
     ClusterFeatures,
     /// The result of a comparison of the members is known (CLUSTER VERIFY, CLUSTER LASTVERIFY).

@@ -16,12 +16,13 @@
 //!
 //! Invariant: a command whose limit is caught before the first write has changed nothing.
 
-use crate::abort::{Undo, is_reversible};
+use crate::abort::is_reversible;
 use crate::call::{Call, Flow};
 use crate::error::{Error, Limit};
-use crate::nested::Origin;
+use crate::observer::Origin;
 use crate::quotas::has_database_quotas;
-use crate::run::Resolved;
+use crate::table::Resolved;
+use crate::undo::{Catching, Excess, Undo};
 
 /// The values of `lua-catch-limits`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,31 +30,6 @@ enum CatchLimits {
     BeforeWrite,
     Always,
     Never,
-}
-
-/// Whether a first write that a script makes fits the quota of its database.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Excess {
-    /// It does, or nothing can catch its refusal.
-    #[default]
-    None,
-    /// It does not, and its script is still running.
-    Found,
-    /// It does not, and its script could have caught a refusal.
-    Catchable,
-    /// This is the second run, which refuses it.
-    Refused,
-    /// The same, and it also refuses each later write that does not fit.
-    AllRefused,
-}
-
-/// What a transaction or a script has done, as far as catching a limit depends on it.
-#[derive(Default)]
-pub(crate) struct Catching {
-    has_written: bool,
-    excess: Excess,
-    /// One of its steps cannot run a second time.
-    is_unrepeatable: bool,
 }
 
 impl Call<'_> {

@@ -2,10 +2,10 @@
 //!
 //! Deliberately not here: storing the topology (`commands::queues`).
 
+use crate::attributes::{Flags, Group, Scope};
 use crate::call::Call;
 use crate::error::Error;
-use crate::run::Resolved;
-use crate::spec::{Flags, Group, Scope};
+use crate::table::Resolved;
 use values::databases::TOPOLOGY_KEY;
 
 const DECLARED: Error = Error::text("WRONGTYPE Operation against a key that AMQP has declared");

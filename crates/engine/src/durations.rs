@@ -1,8 +1,7 @@
 //! Durations as clients write them: seconds, with a fraction if they like.
 
 use crate::call::Call;
-use crate::error::Error;
-use crate::refuse;
+use crate::error::{Error, refuse};
 use base::TimeMs;
 
 /// About 31,000 years: added to any time of today, it still is a time.

@@ -2,7 +2,8 @@
 //!
 //! Invariant: a wrong or missing hint changes no reply, unless `are_all_named` accepts it. Arguments that do not parse are ignored.
 
-use crate::spec::{Flags, Group, Keys, Scope, Spec};
+use crate::attributes::{Flags, Group, Keys, Scope};
+use crate::spec::Spec;
 use base::DbId;
 use base::number::{parse_f64, parse_i64, parse_u64};
 use keyspace::Tx;

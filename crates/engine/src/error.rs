@@ -5,6 +5,15 @@
 use keyspace::{Shortage, Stop};
 use std::borrow::Cow;
 
+/// The error of a command for which `maxmemory-clients` leaves no room.
+pub const NO_MEMORY: Error = Error::at(Limit::Memory, budget::NO_MEMORY);
+
+/// The error of a command that would exhaust the memory of the process.
+pub const EXHAUSTED: Error = Error::at(
+    Limit::Memory,
+    "OOM the result of the command is larger than the process has memory for; read or remove the data in parts",
+);
+
 /// Why a command was refused. Everything but `Spilled` becomes an error reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
@@ -113,14 +122,14 @@ impl From<Stop> for Error {
             Stop::WrongType => Error::WrongType,
             Stop::Spilled => Error::Spilled,
             Stop::Unreadable => Error::Unreadable,
-            Stop::NoMemory => crate::room::EXHAUSTED,
+            Stop::NoMemory => EXHAUSTED,
         }
     }
 }
 
 impl From<json::Error> for Error {
     fn from(error: json::Error) -> Error {
-        crate::refuse!("ERR {error}")
+        refuse!("ERR {error}")
     }
 }
 
@@ -134,6 +143,11 @@ impl From<Shortage> for Error {
     }
 }
 
+/// The error that EXEC returns when the transaction was discarded.
+pub fn discarded(error: &Error) -> Error {
+    refuse!("EXECABORT Transaction discarded because of: {}", error.reply())
+}
+
 /// As `format!`, for error replies; the text starts with its code. `refuse!(Size: …)` names a [`Limit`].
 #[macro_export]
 macro_rules! refuse {
@@ -144,3 +158,4 @@ macro_rules! refuse {
         $crate::Error::Reply(std::borrow::Cow::Owned(format!($($format)*)))
     };
 }
+pub(crate) use refuse;

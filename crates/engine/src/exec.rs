@@ -10,21 +10,22 @@
 //! Deliberately not here: how one command runs inside the transaction (`nested.rs`).
 
 use crate::abort::{irreversible, is_reversible};
+use crate::attributes::{Flags, Scope};
 use crate::call::Flow;
 use crate::elements::{self, Elements};
-use crate::error::Error;
+use crate::engine::{Engine, Ran, Scratch};
+use crate::error::{Error, refuse};
 use crate::further_keys::lock_further_keys;
-use crate::placement::Placement;
-use crate::refuse;
-use crate::role::ensure_role_allows;
-use crate::run::{
-    Engine, Moment, PartitionIds, Ran, Resolved, Retry, Scratch, Verdict, allowed, busy, has_yielded, partitions,
-    refused,
-};
-use crate::runner::{Mode, Runner, Work};
+use crate::locking::{PartitionIds, busy, has_yielded, partitions};
+use crate::mode::Mode;
+use crate::outcome::{Retry, Verdict};
+use crate::role_check::ensure_role_allows;
+use crate::route::Placement;
+use crate::run::{Moment, allowed, refused};
+use crate::runner::{Runner, Work};
 use crate::scripts::run::flags_of;
 use crate::session::Session;
-use crate::spec::{Flags, Scope};
+use crate::table::Resolved;
 use crate::transaction::{Transaction, selected_by};
 use base::{DbId, PartitionId};
 use keyspace::index::hashed::KeyCursor;
@@ -32,6 +33,8 @@ use keyspace::{BeginError, Keyspace, Tx};
 use smallvec::SmallVec;
 use wire::args::Args;
 use wire::reply::Reply;
+
+pub use crate::error::discarded;
 
 /// Spilled values that EXEC reads before it takes its locks. Any further ones are read while the commands run.
 const FETCHED_AHEAD_MAX: usize = 1000;
@@ -109,11 +112,6 @@ fn check(transaction: &Transaction, session: &Session, moment: &Moment) -> Resul
 pub fn ensure_reversible(transaction: &Transaction) -> Result<(), Error> {
     let mut commands = transaction.commands().take_while(|_| transaction.is_atomic()).map(|(resolved, _)| resolved);
     commands.find(|resolved| !is_reversible(*resolved)).map_or(Ok(()), |resolved| Err(irreversible(resolved)))
-}
-
-/// The error that EXEC returns when the transaction was discarded.
-pub fn discarded(error: &Error) -> Error {
-    refuse!("EXECABORT Transaction discarded because of: {}", error.reply())
 }
 
 fn exec(

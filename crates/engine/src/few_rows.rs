@@ -1,8 +1,11 @@
 //! A small command table for the tests of this crate: its own commands, and rows without handlers for some others.
 
-use crate::spec::{ADMIN, Arity, Flags, Group, Keys, ROW, Spec};
+use crate::attributes::{Arity, Flags, Group, Keys};
+use crate::connection;
+use crate::messages;
+use crate::scripts;
+use crate::spec::{ADMIN, ROW, Spec};
 use crate::table::Table;
-use crate::{connection, messages, scripts};
 use std::sync::LazyLock;
 
 const READ: Spec = Spec {

@@ -5,11 +5,11 @@
 //! Invariant: whether a command is refused depends on the kind of its databases, never on where their slots are at the moment.
 //! So a split breaks no application.
 
-use crate::error::Error;
-use crate::refuse;
+use crate::attributes::{Flags, Keys, Scope};
+use crate::error::{Error, refuse};
 use crate::route::{Data, State};
-use crate::run::Resolved;
-use crate::spec::{Flags, Keys, Scope, Spec};
+use crate::spec::Spec;
+use crate::table::Resolved;
 use crate::touches::Dbs;
 use crate::transaction::{Transaction, selected_by};
 use base::number::parse_u64;

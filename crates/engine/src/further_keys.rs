@@ -3,7 +3,7 @@
 //! They are known only once the named keys are locked. If one of their partitions is in use, waiting for it could deadlock,
 //! so the command or EXEC starts again with all partitions. Scripts lock all of them beforehand.
 
-use crate::run::Resolved;
+use crate::table::Resolved;
 use keyspace::Tx;
 use wire::args::Args;
 

@@ -1,10 +1,11 @@
 //! HELP of commands with subcommands, computed from the table.
 
+use crate::attributes::{Arity, Flags, Group, Keys, Scope};
 use crate::call::{Call, Flow};
 use crate::elements::Elements;
 use crate::error::Error;
 use crate::route::Route;
-use crate::spec::{Arity, Flags, Group, Keys, Scope, Spec};
+use crate::spec::Spec;
 use crate::touches::Touches;
 
 /// The HELP subcommand, which every command with subcommands has.

@@ -3,7 +3,7 @@
 //! Deliberately not here: replies and their wording. A host returns facts; commands write the replies.
 
 use crate::acl::Users;
-use crate::acl::catalog::{Edit, Edited};
+use crate::acl::edit::{Edit, Edited};
 use crate::cluster::ClusterView;
 use crate::health::{Finding, QueueFilter};
 use crate::hot_keys::HotKeys;
@@ -13,8 +13,7 @@ use crate::messages::tracking::{Tracking, TrackingView};
 use crate::role::{LinkView, Role, RoleChange};
 use crate::scripts::cache::Scripts;
 use crate::session::Session;
-use base::Waits;
-use base::{BlobFileId, DbId, TimeMs};
+use base::{BlobFileId, DbId, TimeMs, Waits};
 use keyspace::UndoMemory;
 use keyspace::shard::stats::KeyspaceStats;
 use std::sync::Arc;
@@ -575,4 +574,10 @@ pub trait Latency: Send + Sync {
 
     /// How long the calls of the command with this number took; `None` when there was none.
     fn histogram(&self, number: u16) -> Option<LatencyHistogram>;
+}
+
+/// The files with the bodies of one command or transaction.
+pub trait StagedBodies: Send {
+    /// The files with the bytes of this very argument. `None` if there are none, or if they can no longer be named.
+    fn find(&self, body: &[u8]) -> Option<Upload>;
 }

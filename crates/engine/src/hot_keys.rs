@@ -10,7 +10,7 @@
 //! Deliberately not here: which commands are noted, and when. The server decides that, so that commands which are not noted
 //! cost nothing.
 
-use crate::run::Resolved;
+use crate::table::Resolved;
 use base::DbId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};

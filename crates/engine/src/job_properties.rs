@@ -7,8 +7,7 @@
 //! ADDJOB stores them as AMQP PUBLISH stores those of a message that the default exchange has routed (`amqp.rs`).
 
 use crate::acl::split_vhost;
-use crate::error::Error;
-use crate::refuse;
+use crate::error::{Error, refuse};
 use base::codec::{put_bytes, put_varint};
 use serde_json::Value as Json;
 use std::fmt;

@@ -4,13 +4,14 @@
 //! Pages leave memory while a handler runs. What it makes of them does not, so a result that must be held whole is checked here. That
 //! is the record of a write, or the work for a reply. Replies themselves have their own limit (`wire::reply_memory`).
 
+use crate::attributes::{Flags, Group, Scope};
 use crate::call::{Call, Flow};
 use crate::elements::{self, Elements};
-use crate::error::Error;
+use crate::error::{EXHAUSTED, Error};
 use crate::host::Host;
-use crate::nested::Origin;
-use crate::room::{ELEMENT_NS, EXHAUSTED, UNCHECKED_BYTES_MAX};
-use crate::spec::{Flags, Group, Scope, Spec};
+use crate::observer::Origin;
+use crate::room::{ELEMENT_NS, UNCHECKED_BYTES_MAX};
+use crate::spec::Spec;
 use budget::Growth;
 use values::pages::catch_unreadable;
 

@@ -1,8 +1,8 @@
 //! JSON documents and Bloom filters are built in. Redis has them as modules, and clients look for those by name.
 
+use crate::attributes::Group;
 use crate::error::{Error, Limit};
 use crate::host::Host;
-use crate::spec::Group;
 use keyspace::Kind;
 use wire::reply::Reply;
 

@@ -14,98 +14,21 @@
 //! runs.
 #![expect(unsafe_code, reason = "a call lends itself to one with shorter-lived arguments")]
 
-use crate::abort::Ending;
+use crate::attributes::Flags;
 use crate::call::{Call, Flow};
-use crate::error::{Error, Limit};
-use crate::room::NO_MEMORY;
+use crate::error::{Error, Limit, NO_MEMORY};
+use crate::host::Host;
+use crate::outcome::Verdict;
 use crate::route::Dispatch;
-use crate::run::{Moment, Resolved, Verdict, remember};
-use crate::spec::Flags;
-use base::{DbId, TimeMs};
+use crate::session::{Caching, Session};
+use crate::spec::Spec;
+use crate::table::Resolved;
+use crate::undo::Ending;
+use smallvec::SmallVec;
 use wire::args::Args;
 use wire::reply::Protocol;
 
-/// What caused a command to run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// The client, by itself.
-    Client,
-    /// EXEC, or another list of commands.
-    Queue,
-    /// A script or function.
-    Script,
-}
-
-/// A command that has run within another one.
-pub struct Inner<'a> {
-    /// Its row.
-    pub resolved: Resolved,
-    /// Its arguments.
-    pub args: Args<'a>,
-    /// The database it left selected.
-    pub db: DbId,
-    /// Its reply.
-    pub reply: &'a [u8],
-    /// Whether that is an error.
-    pub verdict: Verdict,
-    /// The limit that has refused it, if one has.
-    pub limit: Option<Limit>,
-    /// What caused it to run.
-    pub origin: Origin,
-}
-
-/// Learns of commands that run inside others, for statistics, logs and monitors.
-pub trait Observer {
-    /// The first of several commands begins now. Time before this moment is not part of any of them.
-    fn begins(&self) {}
-
-    /// Whether the result of the running script will be discarded, so that it should stop.
-    fn discards_script(&self) -> bool {
-        false
-    }
-
-    /// Called before and after each long wait for a partition, if the command may yield. Returns the current moment if the
-    /// command continues.
-    fn resume_after_wait(&self) -> Option<Moment> {
-        None
-    }
-
-    /// Called once a write that may yield has its locks. Returns whether it must yield, because its client was killed or paused
-    /// since it was admitted.
-    fn holds_back(&self) -> bool {
-        false
-    }
-
-    /// Gets each command that is about to run on copies. Returns its outcome if it has run in another way.
-    fn relay(&self, _call: &mut Call<'_>, _resolved: Resolved) -> Option<Result<Flow, Error>> {
-        None
-    }
-
-    /// A command has run.
-    fn ran(&self, inner: &Inner<'_>);
-
-    /// A command that a script called was refused with `error`. Statistics count it; other observers ignore it.
-    fn refused(&self, _args: &Args<'_>, _error: &str) {}
-
-    /// A command, nested or not, has deleted databases or a bucket as `user`. `time` is that of its journal record.
-    fn deleted(&self, _what: &Deleted, _user: &[u8], _time: TimeMs) {}
-}
-
-/// What a command has deleted as a whole.
-#[derive(Clone, Debug)]
-pub enum Deleted {
-    /// The keys of all databases.
-    All,
-    /// The keys of one database.
-    Database(DbId),
-    /// A bucket.
-    Bucket(Vec<u8>),
-}
-
-/// Ignores everything.
-impl Observer for () {
-    fn ran(&self, _inner: &Inner<'_>) {}
-}
+pub use crate::observer::{Deleted, Inner, Observer, Origin};
 
 /// The result of a command inside another one. Its reply has been written in any case.
 #[derive(Debug)]
@@ -218,5 +141,25 @@ impl<'c> Call<'c> {
         call.reply.restore(own_reply);
         (call.args, call.may_wait) = (own_args, may_wait);
         result
+    }
+}
+
+/// Whether the connection asks to be notified when the keys that this command reads change.
+pub(crate) fn is_remembered(session: &Session, spec: &Spec) -> bool {
+    let reads = spec.flags.has(Flags::READONLY) && !spec.flags.has(Flags::RUNS_OTHERS);
+    reads && session.caching.is_some_and(Caching::caches)
+}
+
+/// Remembers the keys that a command has read, while their partitions are still locked. Commands that run other
+/// commands are left out: those remember their own keys.
+#[cold]
+pub fn remember(host: &dyn Host, session: &Session, spec: &Spec, args: &Args<'_>) {
+    if !is_remembered(session, spec) {
+        return;
+    }
+    let mut keys: SmallVec<[&[u8]; 4]> = SmallVec::new();
+    spec.keys.each_name(args, |key| keys.push(key));
+    if !keys.is_empty() {
+        host.tracking().remember(session.id, keys.into_iter());
     }
 }

@@ -6,22 +6,10 @@
 //! Invariant: a new server command that uses no data is a [`Placement::NodeChange`] unless its row has another
 //! [`Route`](crate::route::Route). So it never acts on a node that the client did not choose.
 
-use crate::run::Resolved;
-use crate::spec::{Flags, Group};
-use crate::table::Table;
+use crate::attributes::{Flags, Group};
+use crate::table::{Resolved, Table};
 
-/// Where a command runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Placement {
-    /// On the leader: it uses data, or state that only the leader has, such as scripts, channels and blocked clients.
-    Leader,
-    /// On the node that serves the connection at the moment. If it needs the leader, its handler says so.
-    Anywhere,
-    /// On the first node, which it describes. In a transaction or a script, it runs on the leader with the other commands.
-    NodeReport,
-    /// On the first node, whose state or logins it changes. A forwarded transaction refuses it, and so does every script.
-    NodeChange,
-}
+pub use crate::route::Placement;
 
 impl Placement {
     /// The placement of a command.
@@ -43,11 +31,5 @@ impl Placement {
             _ => row.spec,
         };
         Some(Placement::of(&Resolved { row, spec }))
-    }
-
-    /// Whether the first node runs the command.
-    #[inline]
-    pub fn is_first_node(self) -> bool {
-        matches!(self, Placement::NodeReport | Placement::NodeChange)
     }
 }

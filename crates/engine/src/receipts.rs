@@ -11,9 +11,10 @@
 //!   receipt that lacks them.
 //! - A call writes only in the term of its ticket, and only while its fence is open. Both are checked under the partitions' locks.
 
+use crate::attributes::{Flags, Scope};
 use crate::call::{Await, Call, Flow};
 use crate::level::Level;
-use crate::spec::{Flags, Scope, Spec};
+use crate::spec::Spec;
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated};
 use std::sync::Arc;

@@ -4,11 +4,11 @@
 //! its keys, and what its handler has requested with [`Call::ensure_room`]. Handlers that request nothing add less than
 //! [`journal::BODY_BYTES_MAX`] − [`BATCH_BYTES_MAX`].
 
+use crate::attributes::Flags;
 use crate::call::Call;
-use crate::error::Error;
-use crate::refuse;
+use crate::error::{Error, refuse};
 use crate::reserve::LARGE_BYTES;
-use crate::spec::{Flags, Spec};
+use crate::spec::Spec;
 use keyspace::STRING_BYTES_MAX;
 use keyspace::tx::reserve::Claim;
 use values::pages::has_met_unreadable;
@@ -121,7 +121,7 @@ impl Call<'_> {
 mod tests {
     use super::*;
     use crate::few_rows::table;
-    use crate::run::resolve;
+    use crate::resolve::resolve;
     use wire::args::ArgsQueue;
 
     const SMALL: SizeLimits = SizeLimits { key_bytes_max: 10, batch_bytes_max: 100, changed_bytes_max: 200 };

@@ -4,7 +4,7 @@
 
 use crate::call::Call;
 use crate::error::{Error, Limit};
-use crate::run::Retry;
+use crate::outcome::Retry;
 
 impl Call<'_> {
     /// Notes the error of the command, or of one of its steps.

@@ -2,9 +2,10 @@
 //!
 //! Deliberately not here: transactions and scripts, which are judged by their record (`abort.rs`).
 
+use crate::attributes::Flags;
 use crate::error::Error;
 use crate::quotas::users::only_deletes;
-use crate::spec::{Flags, Spec};
+use crate::spec::Spec;
 use crate::staging::large_body;
 use journal::Journal;
 use keyspace::Shortage;

@@ -8,24 +8,18 @@
 //!
 //! Deliberately not here: replies (`wire::reply_memory`), and results that are made of pages (`loadable.rs`).
 
+use crate::attributes::{Flags, Group};
 use crate::call::Call;
-use crate::error::{Error, Limit};
-use crate::runner::Mode;
-use crate::spec::{Flags, Group, Spec};
+use crate::error::Error;
+use crate::mode::Mode;
+use crate::spec::Spec;
 use budget::expect_work;
 use keyspace::Tx;
 use wire::args::Args;
 use wire::reply::Reply;
 use wire::reply_memory::ReplyMemory;
 
-/// The error of a command for which `maxmemory-clients` leaves no room.
-pub const NO_MEMORY: Error = Error::at(Limit::Memory, budget::NO_MEMORY);
-
-/// The error of a command that would exhaust the memory of the process.
-pub const EXHAUSTED: Error = Error::at(
-    Limit::Memory,
-    "OOM the result of the command is larger than the process has memory for; read or remove the data in parts",
-);
+pub use crate::error::{EXHAUSTED, NO_MEMORY};
 
 /// An element of a new set or sorted set takes at least this much memory beside its text.
 pub const MEMBER_BYTES: usize = 32;

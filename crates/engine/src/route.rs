@@ -14,7 +14,6 @@
 //!
 //! Invariant: the router decides by the row, never by the name of a command. A subcommand does not inherit its parent's route.
 
-use crate::placement::Placement;
 use base::DbId;
 
 /// How a cluster routes a command.
@@ -209,4 +208,25 @@ pub enum State {
     ScriptDigest,
     /// Forgets all scripts.
     ScriptFlush,
+}
+
+/// Where a command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Placement {
+    /// On the leader: it uses data, or state that only the leader has, such as scripts, channels and blocked clients.
+    Leader,
+    /// On the node that serves the connection at the moment. If it needs the leader, its handler says so.
+    Anywhere,
+    /// On the first node, which it describes. In a transaction or a script, it runs on the leader with the other commands.
+    NodeReport,
+    /// On the first node, whose state or logins it changes. A forwarded transaction refuses it, and so does every script.
+    NodeChange,
+}
+
+impl Placement {
+    /// Whether the first node runs the command.
+    #[inline]
+    pub fn is_first_node(self) -> bool {
+        matches!(self, Placement::NodeReport | Placement::NodeChange)
+    }
 }

@@ -9,15 +9,18 @@
 //! Deliberately not here: which partitions to lock, and whether a shard has the keys (`admission.rs`).
 
 use crate::acl::{self, Context};
+use crate::attributes::Flags;
 use crate::call::{Call, Flow};
+use crate::engine::{Engine, Ran, Scratch};
 use crate::error::Error;
 use crate::footprint::Footprint;
-use crate::nested::Origin;
+use crate::observer::Origin;
+use crate::outcome::Retry;
 use crate::quotas;
 use crate::record_size::ensure_args_fit;
-use crate::run::{Engine, Moment, Ran, Resolved, Retry, Scratch};
+use crate::run::Moment;
 use crate::session::Session;
-use crate::spec::Flags;
+use crate::table::Resolved;
 use crate::transaction::Transaction;
 use base::PartitionId;
 use keyspace::index::Purpose;
@@ -29,47 +32,7 @@ use std::cell::Cell;
 use wire::args::Args;
 use wire::reply::Reply;
 
-/// For whom commands run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
-    /// For a client.
-    Client,
-    /// For a transaction over several shards that is decided. Its trial has passed all checks.
-    Prepared,
-    /// For the Redis primary that this server follows. The link waits for room before each batch.
-    Replicated,
-    /// In a keyspace with copies of some keys, which has no record in the journal.
-    OnCopies,
-}
-
-/// The checks that a mode applies.
-#[derive(Clone, Copy)]
-pub struct Checks {
-    /// It is refused if it would wait for a slow script, or if this node does not lead.
-    is_turned_away: bool,
-    /// The memory for replies and pages.
-    pub memory: bool,
-    /// The room in the journal.
-    pub disk: bool,
-    /// The quotas of databases.
-    pub quota: bool,
-    /// The memory of the process: for the undo log, the record, the reply to a write, and copies of values.
-    pub process: bool,
-}
-
-impl Mode {
-    #[inline(always)]
-    pub(crate) fn checks(self) -> Checks {
-        match self {
-            Mode::Client => Checks { is_turned_away: true, memory: true, disk: true, quota: true, process: true },
-            Mode::Prepared => Checks { is_turned_away: true, memory: false, disk: false, quota: false, process: false },
-            Mode::Replicated => {
-                Checks { is_turned_away: false, memory: true, disk: false, quota: false, process: false }
-            }
-            Mode::OnCopies => Checks { is_turned_away: false, memory: true, disk: false, quota: true, process: true },
-        }
-    }
-}
+pub use crate::mode::Mode;
 
 /// What is about to run.
 #[derive(Clone, Copy)]

@@ -11,43 +11,22 @@
 
 use crate::across::{KeyUse, ensure_no_queue, measure_copies, not_on_copies, runs_on_copies};
 use crate::admission::count_trials;
+use crate::attributes::Scope;
 use crate::call::Call;
-use crate::error::{Error, Limit};
+use crate::error::{Error, Limit, refuse};
 use crate::footprint::{Conflict, Footprint, Kinds, keys_of, quoted, slots_of};
-use crate::nested::Origin;
-use crate::refuse;
-use crate::run::{Resolved, Retry};
-use crate::runner::Mode;
-use crate::spec::Scope;
+use crate::mode::Mode;
+use crate::observer::Origin;
+use crate::outcome::Retry;
+use crate::state::{ScriptSlots, Tried};
+use crate::table::Resolved;
 use base::DbId;
 use base::slot::{SLOT_COUNT, slot_of};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use wire::args::Args;
 
 /// No client sees it.
 const STRAYED: Error = Error::at(Limit::Stopped, "ERR the script runs again with the keys of further slots");
-
-/// What is known of the running script.
-#[derive(Default)]
-pub(crate) struct ScriptSlots {
-    /// The slots that it may use, if the footprint has several.
-    declared: BTreeSet<u16>,
-    /// `None` unless the script is being tried, and has not been counted.
-    tried: Option<Tried>,
-}
-
-/// What a script would need on copies.
-#[derive(Default)]
-struct Tried {
-    has_strayed: bool,
-    /// A command that cannot run on copies.
-    obstacle: Option<Resolved>,
-    /// The keys that it must copy.
-    copied: BTreeSet<Vec<u8>>,
-    /// The keys that were not checked yet, and whether `copied_bytes` lacks them.
-    unchecked: BTreeMap<Vec<u8>, bool>,
-    copied_bytes: u64,
-}
 
 impl Tried {
     fn add_keys(&mut self, resolved: &Resolved, args: &Args<'_>) {

@@ -3,15 +3,15 @@
 //! Deliberately not here: its socket, buffers and counters, which the server keeps.
 
 use crate::acl::{Account, Users};
+use crate::attributes::{Flags, Scope};
 use crate::credit::Credit;
-use crate::error::Error;
-use crate::exec;
+use crate::error::{Error, discarded};
 use crate::level::Level;
 use crate::quotas::users::ConnectionSlot;
-use crate::scripts::debug::DebugMode;
-use crate::spec::{Flags, Scope, Spec};
+use crate::scripts::debugging::DebugMode;
+use crate::spec::Spec;
 use crate::transaction::Transaction;
-use crate::waiting::Waiter;
+use crate::waiter::Waiter;
 use base::DbId;
 use keyspace::Needs;
 use std::sync::{Arc, Weak};
@@ -90,7 +90,7 @@ pub struct Session {
     /// Its connection, if it has one.
     pub connection: Option<Weak<dyn crate::host::Connection>>,
     /// The client's node, if that is another one, and the client may wait here.
-    pub client_node: Option<Arc<crate::waiting::ClientNode>>,
+    pub client_node: Option<Arc<crate::waiter::ClientNode>>,
     /// The selected database.
     pub db: DbId,
     /// RESP2 or RESP3.
@@ -189,7 +189,7 @@ pub struct Session {
     /// Commands that take elements, jobs or entries only report whether they could. If so, they reply OK, or with the element
     /// that they would move. If they would block but may not, they reply with their timeout in milliseconds.
     pub probes: bool,
-    /// A script that uses a key outside its slots ends with [`Retry::Strayed`](crate::run::Retry::Strayed) instead of an error.
+    /// A script that uses a key outside its slots ends with [`Retry::Strayed`](crate::outcome::Retry::Strayed) instead of an error.
     pub may_stray: bool,
     /// What the current pipeline has written during a trial.
     pub pipeline_writes: PipelineWrites,
@@ -322,7 +322,7 @@ impl Session {
             return error;
         }
         self.transaction = None;
-        exec::discarded(&error)
+        discarded(&error)
     }
 
     /// The flags that decide whether a command may run. For EXEC they include those of the queued commands.

@@ -21,9 +21,10 @@
 //!
 //! Invariant: a finished reply has as many elements as its header announced.
 
+use crate::attributes::Flags;
 use crate::call::{Call, Flow};
-use crate::run::{Engine, Moment, Scratch};
-use crate::spec::Flags;
+use crate::engine::{Engine, Scratch};
+use crate::run::Moment;
 use base::{DbId, TimeMs, Version};
 use journal::Position;
 use keyspace::database::has_expired;

@@ -8,22 +8,19 @@
 //!
 //! Deliberately not here: the files, and their removal (`service::executor::staging`).
 
+use crate::attributes::Group;
 use crate::call::Call;
 use crate::error::Error;
 use crate::host::Upload;
-use crate::run::Retry;
-use crate::spec::{Group, Spec};
+use crate::outcome::Retry;
+use crate::spec::Spec;
 use crate::transaction::Transaction;
 use wire::args::Args;
 
+pub use crate::host::StagedBodies;
+
 /// Largest body that is kept in the journal. With its name it fits a record that is read back as one.
 pub const INLINE_BYTES_MAX: usize = 48 << 10;
-
-/// The files with the bodies of one command or transaction.
-pub trait StagedBodies: Send {
-    /// The files with the bytes of this very argument. `None` if there are none, or if they can no longer be named.
-    fn find(&self, body: &[u8]) -> Option<Upload>;
-}
 
 impl Call<'_> {
     /// See [`StagedBodies::find`].

@@ -1,17 +1,17 @@
 //! What the engine keeps during one command. It ends with the command, so the next one cannot find it.
 //!
-//! A command that must run again hands it to the caller in [`Ran::Retry`](crate::run::Ran::Retry), and gets it back through
-//! [`Scratch::resumed`](crate::run::Scratch::resumed). Most commands have none.
+//! A command that must run again hands it to the caller in [`Ran::Retry`](crate::engine::Ran::Retry), and gets it back through
+//! [`Scratch::resumed`](crate::engine::Scratch::resumed). Most commands have none.
 
-use crate::abort::Undo;
-use crate::across::Draws;
 use crate::choices::Choices;
-use crate::run::Retry;
-use crate::script_slots::ScriptSlots;
-use crate::scripts::run::Located;
-use crate::staging::StagedBodies;
+use crate::host::StagedBodies;
+use crate::outcome::Retry;
+use crate::scripts::located::Located;
+use crate::table::Resolved;
+use crate::undo::Undo;
 use std::any::Any;
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of one command, or of one EXEC.
 #[derive(Default)]
@@ -37,7 +37,7 @@ pub struct CommandState {
     /// One bit for each database that is above a quota with EVICT, and has nothing left to evict.
     pub(crate) full_dbs: u16,
     /// See [`Call::judge_as_worker`](crate::Call::judge_as_worker).
-    pub(crate) worker: Option<crate::quotas::databases::WorkerPart>,
+    pub(crate) worker: Option<crate::state::WorkerPart>,
     /// This attempt has needed a damaged value.
     pub(crate) has_met_damage: bool,
     /// It does not wait for a repair again, because the last one has failed.
@@ -66,4 +66,40 @@ impl std::fmt::Debug for CommandState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("CommandState").finish_non_exhaustive()
     }
+}
+
+/// One shard's part of a transaction that is judged as a worker's.
+pub(crate) struct WorkerPart {
+    pub(crate) has_taken: bool,
+}
+
+/// The time and the random numbers of a run on copies. With the same draws and the same replies, a script repeats its commands.
+#[derive(Clone, Copy, Debug)]
+pub struct Draws {
+    /// What TIME returns next.
+    pub time_us: i64,
+    /// The seed of the next random number.
+    pub seed: u64,
+}
+
+/// What is known of the running script.
+#[derive(Default)]
+pub(crate) struct ScriptSlots {
+    /// The slots that it may use, if the footprint has several.
+    pub(crate) declared: BTreeSet<u16>,
+    /// `None` unless the script is being tried, and has not been counted.
+    pub(crate) tried: Option<Tried>,
+}
+
+/// What a script would need on copies.
+#[derive(Default)]
+pub(crate) struct Tried {
+    pub(crate) has_strayed: bool,
+    /// A command that cannot run on copies.
+    pub(crate) obstacle: Option<Resolved>,
+    /// The keys that it must copy.
+    pub(crate) copied: BTreeSet<Vec<u8>>,
+    /// The keys that were not checked yet, and whether `copied_bytes` lacks them.
+    pub(crate) unchecked: BTreeMap<Vec<u8>, bool>,
+    pub(crate) copied_bytes: u64,
 }

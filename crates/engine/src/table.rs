@@ -1,13 +1,14 @@
 //! The table of commands: finds the row of a command by its name or by its number.
 //!
 //! Deliberately not here: the rows. `groups.rs` lists them and makes the one table of the server; everything below receives
-//! that table through [`Engine`](crate::run::Engine) and [`Call`](crate::Call).
+//! that table through [`Engine`](crate::engine::Engine) and [`Call`](crate::Call).
 
 use crate::acl::Categories;
 use crate::spec::Spec;
 use base::name::short_word;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use wire::args::Args;
 
 /// Longest command name; longer ones are unknown without a look-up.
 pub const NAME_BYTES_MAX: usize = 24;
@@ -293,6 +294,49 @@ pub fn install(build: impl FnOnce() -> Table) -> &'static Table {
 #[inline]
 pub fn table() -> &'static Table {
     INSTALLED.get().expect("a program installs the command table first")
+}
+
+/// A command that was found in the table, with a valid number of arguments.
+#[derive(Clone, Copy)]
+pub struct Resolved {
+    /// The top-level row and its number, for statistics.
+    pub row: Row,
+    /// The row that runs: the subcommand's, if there is one.
+    pub spec: &'static Spec,
+}
+
+impl std::fmt::Debug for Resolved {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Resolved({})", self.full_name())
+    }
+}
+
+impl Resolved {
+    /// The row of a command that is known to exist, for callers that pass the right number of arguments.
+    ///
+    /// # Panics
+    /// If there is no such command.
+    pub fn of(table: &'static Table, name: &str) -> Resolved {
+        let row = table.find(name.as_bytes()).expect("who knows a command by its name knows that it is there");
+        Resolved { row, spec: row.spec }
+    }
+
+    /// The name of the row that runs: `get`, `client|list`.
+    pub fn full_name(&self) -> String {
+        full_name(self.row.spec, self.spec)
+    }
+
+    /// Whether a command with the same name and these arguments has this row, too.
+    #[inline]
+    pub fn fits(&self, args: &Args<'_>) -> bool {
+        self.row.spec.subcommands.is_empty() && self.spec.arity.allows(args.count())
+    }
+
+    /// The number of the row that runs, for statistics.
+    #[inline]
+    pub fn number(&self) -> u16 {
+        self.row.number_of(self.spec)
+    }
 }
 
 #[cfg(test)]

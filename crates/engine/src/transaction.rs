@@ -12,11 +12,10 @@
 //!
 //! Invariant: an aborted transaction holds no commands.
 
+use crate::attributes::{Flags, Group};
 use crate::error::Error;
-use crate::placement::Placement;
-use crate::route::State;
-use crate::run::Resolved;
-use crate::spec::{Flags, Group};
+use crate::route::{Placement, State};
+use crate::table::Resolved;
 use base::number::parse_i64;
 use base::{DB_COUNT, DbId};
 use keyspace::partition::watching::Witness;
@@ -184,7 +183,7 @@ impl Transaction {
     /// A command acts on the client's node or connection.
     pub fn ensure_movable(&self) -> Result<(), Error> {
         let Some(resolved) = self.commands.iter().find(|resolved| is_local(resolved)) else { return Ok(()) };
-        Err(crate::refuse!(
+        Err(crate::error::refuse!(
             Slot: "CROSSSHARD '{}' acts on this node or connection, but the transaction runs on the leader of a shard. Send it outside MULTI",
             resolved.full_name()
         ))

@@ -18,28 +18,25 @@
 
 use super::deletions::{Cause, DELETIONS_MAX};
 use super::policies::POLICY_ROW;
-use super::rows::{affected_clients, rule_refusal};
 use super::user::{Defaults, User};
 use super::users::{Affected, DEFAULT, Users};
-use crate::host::Host;
+use crate::acl::user::{ChangeError, may_stay};
+use crate::call::{Await, Call, Flow};
+use crate::error::{Error, refuse};
+use crate::host::{ClientView, Host};
+use crate::messages::channels::ChannelKind;
 use crate::quotas::{self, QuotaKind};
 use crate::table::Table;
 use base::TimeMs;
 use base::number::{parse_i64, parse_u64};
 use sha2::{Digest, Sha256};
-use std::collections::{BTreeMap, BTreeSet};
 
-/// The catalog, or a part of it: values by name.
-pub type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
-/// New values of rows. `None` removes a row.
-pub type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+pub use crate::acl::edit::{Changes, Edit, Edited, Rows, USER};
 
 /// The name of the row with the version.
 pub const VERSION: &[u8] = b"version";
 /// The name of the row that `requirepass` sets.
 pub const REQUIREPASS: &[u8] = b"requirepass";
-/// The prefix of the rows of users.
-pub const USER: &[u8] = b"user/";
 /// The prefix of the rows of cluster settings.
 pub const SETTING: &[u8] = b"setting/";
 const APPLIED: &[u8] = b"applied/";
@@ -47,58 +44,6 @@ const DEFAULT_USER: &[u8] = b"user/default";
 const LAST_CHANGE: &[u8] = b"change/";
 /// The size of all policies for users. Each edit reads the whole catalog.
 const POLICIES_BYTES_MAX: usize = 4 << 20;
-
-/// A change that a command or the start of a node asks for.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Edit {
-    /// ACL SETUSER.
-    SetUser {
-        /// The user.
-        name: Vec<u8>,
-        /// The rules, which may contain passwords.
-        rules: Vec<Vec<u8>>,
-        /// New selectors allow every channel.
-        all_channels: bool,
-        /// Repeating the last change does nothing, so that a client can send it to every node of a cluster.
-        ignores_repeat: bool,
-    },
-    /// ACL DELUSER.
-    DeleteUsers(BTreeSet<Vec<u8>>),
-    /// ACL LOAD of a file with these users.
-    Load(Rows),
-    /// CONFIG SET with cluster settings.
-    Settings {
-        /// The new value of `requirepass`.
-        password: Option<Vec<u8>>,
-        /// The rows of the other cluster settings.
-        rows: Rows,
-        /// The previous values of the settings that this node has already changed. They are restored if the edit fails.
-        previous: Vec<(String, String)>,
-    },
-    /// QUOTA SET or QUOTA DEL.
-    Quota {
-        /// The name of its row.
-        row: Vec<u8>,
-        /// The limit, and whether it has the option EVICT; `None` removes the quota.
-        limit: Option<(u64, bool)>,
-    },
-    /// USERPOLICY SET or USERPOLICY DEL.
-    Policy {
-        /// The name of the policy.
-        name: Vec<u8>,
-        /// A valid document; `None` removes the policy.
-        text: Option<Vec<u8>>,
-    },
-    /// ACL SAVE or CONFIG REWRITE has written these rows to a member's configuration.
-    Saved(Changes),
-    /// The start of a node.
-    Configure {
-        /// What its configuration defined before, or `None` if that is unknown.
-        before: Option<Rows>,
-        /// What it defines now.
-        now: Rows,
-    },
-}
 
 /// The node that makes an edit.
 #[derive(Clone, Copy, Debug)]
@@ -538,24 +483,45 @@ impl Edit {
     }
 }
 
-/// The result of an edit that has been stored.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Edited {
-    /// How many users it removed.
-    pub removed_count: usize,
-    /// The connection that asked for it must close after the reply.
-    pub closes: bool,
+pub(crate) fn shown(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(bytes)
 }
 
-impl Edited {
-    /// The result of these changes.
-    pub fn of(changes: &Changes, closes: bool) -> Edited {
-        let removed = changes.iter().filter(|(row, value)| row.starts_with(USER) && value.is_none());
-        Edited { removed_count: removed.count(), closes }
+pub(super) fn rule_refusal(error: ChangeError) -> Error {
+    match error {
+        ChangeError::Unmatched(rule) => {
+            refuse!("ERR Unmatched parenthesis in acl selector starting at '{}'.", shown(&rule))
+        }
+        ChangeError::Rule(rule, error) => {
+            refuse!("ERR Error in ACL SETUSER modifier '{}': {}", shown(&rule), error.text())
+        }
     }
+}
 
-    /// Writes the reply to the command that made `edit`.
-    pub fn write(self, edit: &Edit, reply: &mut wire::reply::Reply<'_>) {
-        if matches!(edit, Edit::DeleteUsers(_)) { reply.count(self.removed_count) } else { reply.ok() }
+/// Changes the catalog, and replies. The command's row must have [`Scope::Each`](crate::attributes::Scope::Each), so that EXEC locks the catalog.
+pub fn submit(call: &mut Call<'_>, edit: Edit) -> Result<Flow, Error> {
+    if call.may_wait {
+        return Ok(Flow::Await(Await::Catalog(Box::new(edit))));
     }
+    let edited = call.host.edit_catalog(&mut call.tx, call.session.id, &edit);
+    let edited = edited.map_err(|error| Error::Reply(error.into()))?;
+    edited.write(&edit, &mut call.reply);
+    Ok(if edited.closes { Flow::Close } else { Flow::Done })
+}
+
+/// The connections that must close after a change of users.
+pub(super) fn affected_clients(host: &dyn Host, affected: &Affected) -> Vec<u64> {
+    if affected.removed.is_empty() && affected.fewer_channels.is_empty() {
+        return Vec::new();
+    }
+    let must_go = |view: &ClientView| affected.removed.contains(&view.user) || has_lost_channel(host, affected, view);
+    host.clients().views().into_iter().filter(must_go).map(|view| view.id).collect()
+}
+
+fn has_lost_channel(host: &dyn Host, affected: &Affected, view: &ClientView) -> bool {
+    let Some(left) = affected.fewer_channels.get(&view.user) else { return false };
+    [ChannelKind::Channel, ChannelKind::Shard, ChannelKind::Pattern].into_iter().any(|kind| {
+        let names = host.channels().names_of(view.id, kind);
+        names.iter().any(|name| !may_stay(left, name, kind == ChannelKind::Pattern))
+    })
 }

@@ -2,7 +2,8 @@
 //!
 //! Source: `ACLCommandCategories` of Valkey 9.1 for names and order; `setImplicitACLCategories` for the rules.
 
-use crate::spec::{Flags, Group, Spec};
+use crate::attributes::{Flags, Group};
+use crate::spec::Spec;
 
 const NAMES: [&str; 25] = [
     "keyspace",

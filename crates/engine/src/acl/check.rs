@@ -9,44 +9,15 @@
 use super::categories::Categories;
 use super::selector::Selector;
 use super::user::User;
-use crate::run::Resolved;
-use crate::spec::{Flags, Group, Keys, Spec};
+use crate::acl::log::Reason;
+use crate::attributes::{Flags, Group, Keys};
+use crate::spec::Spec;
+use crate::table::Resolved;
 use crate::touches::{ChannelArgs, Dbs};
 use base::number::parse_i64;
 use base::{DB_COUNT, DbId};
 use std::borrow::Cow;
 use wire::args::Args;
-
-/// What was refused, in the order of the checks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
-    /// A database.
-    Database,
-    /// The command.
-    Command,
-    /// A key.
-    Key,
-    /// A channel.
-    Channel,
-    /// A login.
-    Auth,
-}
-
-impl Reason {
-    /// Number of reasons.
-    pub const COUNT: usize = 5;
-
-    /// Its name in ACL LOG.
-    pub fn name(self) -> &'static str {
-        match self {
-            Reason::Database => "database",
-            Reason::Command => "command",
-            Reason::Key => "key",
-            Reason::Channel => "channel",
-            Reason::Auth => "auth",
-        }
-    }
-}
 
 /// A refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

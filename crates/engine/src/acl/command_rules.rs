@@ -8,7 +8,8 @@
 use super::categories::Categories;
 use super::foreign::{is_foreign_category, is_foreign_command};
 use super::user::RuleError;
-use crate::spec::{Flags, Spec};
+use crate::attributes::Flags;
+use crate::spec::Spec;
 use crate::table::Table;
 
 /// The commands that one selector allows, both as a bit set and as the rules that produced it.

@@ -7,7 +7,7 @@
 //! Source: commands of Redis 2.6 to 8.8 and Valkey 7 to 9. Commands of modules have a dot in their name.
 
 use super::Categories;
-use super::text::words_of;
+use super::words::words_of;
 use crate::table::Table;
 
 const COMMANDS: &[&str] = &[

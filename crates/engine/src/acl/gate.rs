@@ -3,17 +3,17 @@
 //!
 //! Source: `processCommand`, `execCommand` and `scriptCall` of Valkey 9.1, for the texts.
 
-use super::check::{Denied, Reason, check, check_reading_all};
-use super::log::Entry;
+use super::check::{Denied, check, check_reading_all};
+use super::log::{Entry, Reason};
 use super::users::Account;
+use crate::attributes::Group;
 use crate::call::Call;
-use crate::connection::client::line_of;
-use crate::error::Error;
+use crate::client_line::line_of;
+use crate::error::{Error, refuse};
 use crate::host::Host;
-use crate::refuse;
-use crate::run::{self, Resolved};
+use crate::resolve::resolve_internal;
 use crate::session::Session;
-use crate::spec::Group;
+use crate::table::Resolved;
 use base::DbId;
 use std::sync::Arc;
 use wire::args::Args;
@@ -87,7 +87,7 @@ pub fn permit_keys(call: &Call<'_>) -> Result<(), Error> {
     if !call.session.user.is_limited() {
         return Ok(());
     }
-    let resolved = run::resolve_internal(call.table, &call.args)?;
+    let resolved = resolve_internal(call.table, &call.args)?;
     let denied = ensure(call.host, call.session, resolved, &call.args, Context::Toplevel);
     denied.map_err(|denied| refuse!("NOPERM {}", refusal(&call.session.user, denied, resolved)))
 }
@@ -132,7 +132,7 @@ pub(crate) fn permit_again(
 
 /// Checks the command in `args`, which the running command is about to run as a part of itself.
 pub fn permit_inner(call: &Call<'_>, args: &Args<'_>) -> Result<(), Error> {
-    permit(call.host, call.session, run::resolve_internal(call.table, args)?, args)
+    permit(call.host, call.session, resolve_internal(call.table, args)?, args)
 }
 
 /// Checks a command, and logs a refusal.
@@ -227,15 +227,14 @@ fn refusal(account: &Account, denied: Denied, resolved: Resolved) -> String {
 /// Whether the user may run this command and let it read any key, as BY and GET of SORT need.
 pub fn may_read_any_key(call: &Call<'_>) -> bool {
     let account = &call.session.user;
-    let resolved = || run::resolve_internal(call.table, &call.args).expect("the command runs");
+    let resolved = || resolve_internal(call.table, &call.args).expect("the command runs");
     !account.is_limited() || check_reading_all(&account.user(), resolved(), &call.args, call.session.db)
 }
 
 /// Whether the user may still run the current command. Logs nothing.
 pub(crate) fn is_permitted(call: &Call<'_>) -> bool {
     !call.session.user.is_limited()
-        || run::resolve_internal(call.table, &call.args)
-            .is_ok_and(|resolved| may_run(call.session, resolved, &call.args))
+        || resolve_internal(call.table, &call.args).is_ok_and(|resolved| may_run(call.session, resolved, &call.args))
 }
 
 /// Whether the session's user could run this command if its key patterns matched. Logs nothing.
@@ -249,7 +248,7 @@ pub fn has_reserved_slot(account: &Account, users: &super::Users) -> bool {
     commands.push([&b"CONFIG"[..], b"SET", b"maxclients", b"1"]);
     commands.push([&b"CLIENT"[..], b"KILL", b"ID", b"1"]);
     let may = |args: Args<'_>| {
-        run::resolve_internal(users.table(), &args).is_ok_and(|resolved| check(&user, resolved, &args, DbId(0)).is_ok())
+        resolve_internal(users.table(), &args).is_ok_and(|resolved| check(&user, resolved, &args, DbId(0)).is_ok())
     };
     !user.is_open() && (may(commands.args(0)) || may(commands.args(1)))
 }

@@ -2,7 +2,6 @@
 //!
 //! Source: `addACLLogEntry` of Valkey 9.1, for what counts as similar, and how far back it searches.
 
-use super::check::Reason;
 use std::collections::VecDeque;
 
 /// How many of the newest entries are searched for a similar one.
@@ -78,6 +77,37 @@ impl Log {
     /// Removes all entries.
     pub fn clear(&mut self) {
         self.entries.clear();
+    }
+}
+
+/// What was refused, in the order of the checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// A database.
+    Database,
+    /// The command.
+    Command,
+    /// A key.
+    Key,
+    /// A channel.
+    Channel,
+    /// A login.
+    Auth,
+}
+
+impl Reason {
+    /// Number of reasons.
+    pub const COUNT: usize = 5;
+
+    /// Its name in ACL LOG.
+    pub fn name(self) -> &'static str {
+        match self {
+            Reason::Database => "database",
+            Reason::Command => "command",
+            Reason::Key => "key",
+            Reason::Channel => "channel",
+            Reason::Auth => "auth",
+        }
     }
 }
 

@@ -24,6 +24,7 @@ mod categories;
 mod check;
 mod command_rules;
 mod deletions;
+pub(crate) mod edit;
 mod foreign;
 mod gate;
 mod log;
@@ -35,27 +36,27 @@ mod text;
 mod user;
 mod users;
 mod vhosts;
+mod words;
 
 pub use amqp::{AMQP_RULE_PREFIX, AmqpGrants, Tag, TopicGrant, VhostGrant};
+pub use catalog::submit;
 pub use categories::Categories;
-pub use check::ANY_BLOB_NAME;
-pub use check::{Denied, Reason, check};
+pub use check::{ANY_BLOB_NAME, Denied, check};
 pub use deletions::{Cause, Deletions};
 pub use foreign::foreign_rules;
 pub(crate) use gate::{Context, is_permitted, log_in_by_config_set, note_login, permit_again};
-pub use gate::{check_login, has_reserved_slot, may_run, may_run_with_other_keys, note_policy_denial, permit};
-pub use gate::{may_read_any_key, permit_inner, permit_keys, refusal_of};
-pub use log::{Entry, Log};
+pub use gate::{
+    check_login, has_reserved_slot, may_read_any_key, may_run, may_run_with_other_keys, note_policy_denial, permit,
+    permit_inner, permit_keys, refusal_of,
+};
+pub use log::{Entry, Log, Reason};
 pub use policies::{
     AttachedPolicies, GROUP_RULE_PREFIX, GROUP_USER_PREFIX, PolicyDocuments, ROOT_KEY_USER, S3_RULE_PREFIX,
     is_policy_name,
 };
 pub use readable::ReadableKeys;
-pub use rows::{ACL, reply_saved, submit};
-pub use text::{NamedUser, parse_users, parse_users_for_log, print_users};
-pub use user::{Defaults, RuleError, User};
+pub use rows::{ACL, reply_saved};
+pub use text::{parse_users, parse_users_for_log, print_users};
+pub use user::{Defaults, NamedUser, RuleError, User};
 pub use users::{Account, DeniedCounts, Users, users_generation};
-pub use vhosts::{VHOST_PREFIX, pattern_in_vhost, split_vhost};
-
-/// The hash that stores the AMQP exchanges, queues, bindings and policies of a database. Key patterns treat it specially.
-pub const TOPOLOGY_KEY: &[u8] = values::databases::TOPOLOGY_KEY;
+pub use vhosts::{TOPOLOGY_KEY, VHOST_PREFIX, pattern_in_vhost, split_vhost};

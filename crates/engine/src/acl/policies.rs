@@ -13,7 +13,7 @@
 //!
 //! Deliberately not here: what a document means (`commands::blobs::policy`). These rules allow no command.
 
-use super::catalog::Changes;
+use super::edit::Changes;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

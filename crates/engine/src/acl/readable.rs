@@ -5,8 +5,9 @@
 use super::check::check_selector;
 use super::vhosts::pattern_matches;
 use crate::call::Call;
-use crate::run::{self, Resolved};
+use crate::resolve::resolve_internal;
 use crate::session::Session;
+use crate::table::Resolved;
 use base::DbId;
 use base::glob::{Case, glob_matches};
 use wire::args::Args;
@@ -43,7 +44,7 @@ impl ReadableKeys {
 
     /// As [`ReadableKeys::of`], for the running command.
     pub fn of_call(call: &Call<'_>) -> ReadableKeys {
-        match run::resolve_internal(call.table, &call.args) {
+        match resolve_internal(call.table, &call.args) {
             Ok(resolved) => ReadableKeys::of(call.session, resolved, &call.args),
             Err(_) => ReadableKeys::Matching(Vec::new()),
         }

@@ -3,24 +3,26 @@
 //! Invariant: if a command removes a user, or a channel to which a connection has subscribed, it closes these
 //! connections.
 
-use super::catalog::{Changes, Edit, user_row};
+use super::catalog::user_row;
 use super::categories::Categories;
-use super::check::{Reason, check};
+use super::check::check;
 use super::deletions::Cause;
+use super::edit::{Changes, Edit};
+use super::log::Reason;
 use super::selector::Selector;
 use super::text::{is_name, parse_users, print_users};
-use super::user::{ChangeError, Defaults, may_stay};
+use super::user::Defaults;
 use super::users::{Affected, DEFAULT};
+use crate::acl::catalog::{affected_clients, rule_refusal, shown, submit};
+use crate::attributes::{Arity, Flags, Scope};
 use crate::call::{Await, Call, Flow};
 use crate::connection::client::kill_all;
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::help::{HELP, help};
-use crate::host::{ClientView, Host, UsersChange};
-use crate::messages::channels::ChannelKind;
-use crate::refuse;
+use crate::host::UsersChange;
+use crate::resolve::resolve;
 use crate::route::Route;
-use crate::run;
-use crate::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
+use crate::spec::{ADMIN, ROW, Spec};
 use crate::touches::{Secrets, Touches};
 use base::TimeMs;
 use std::collections::BTreeSet;
@@ -166,13 +168,9 @@ pub const ACL: Spec = Spec {
 };
 
 /// The settings' defaults for new users.
-fn defaults(call: &Call<'_>) -> Defaults {
+pub(crate) fn defaults(call: &Call<'_>) -> Defaults {
     let all_channels = call.host.setting("acl-pubsub-default").is_some_and(|value| value == "allchannels");
     Defaults { table: call.table, all_channels }
-}
-
-fn shown(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
-    String::from_utf8_lossy(bytes)
 }
 
 fn whoami(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -180,7 +178,7 @@ fn whoami(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-fn users(call: &mut Call<'_>) -> Result<Flow, Error> {
+pub(crate) fn users(call: &mut Call<'_>) -> Result<Flow, Error> {
     let users = call.host.users().all();
     call.reply.array(users.len());
     for (name, _) in &users {
@@ -237,28 +235,6 @@ fn setuser(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(flow)
 }
 
-pub(super) fn rule_refusal(error: ChangeError) -> Error {
-    match error {
-        ChangeError::Unmatched(rule) => {
-            refuse!("ERR Unmatched parenthesis in acl selector starting at '{}'.", shown(&rule))
-        }
-        ChangeError::Rule(rule, error) => {
-            refuse!("ERR Error in ACL SETUSER modifier '{}': {}", shown(&rule), error.text())
-        }
-    }
-}
-
-/// Changes the catalog, and replies. The command's row must have [`Scope::Each`], so that EXEC locks the catalog.
-pub fn submit(call: &mut Call<'_>, edit: Edit) -> Result<Flow, Error> {
-    if call.may_wait {
-        return Ok(Flow::Await(Await::Catalog(Box::new(edit))));
-    }
-    let edited = call.host.edit_catalog(&mut call.tx, call.session.id, &edit);
-    let edited = edited.map_err(|error| Error::Reply(error.into()))?;
-    edited.write(&edit, &mut call.reply);
-    Ok(if edited.closes { Flow::Close } else { Flow::Done })
-}
-
 /// Replies to a command that has written the configuration. A member first lets its cluster record what it has written.
 pub fn reply_saved(call: &mut Call<'_>) -> Flow {
     if call.may_wait && call.host.has_catalog() && call.host.cluster().is_some() {
@@ -300,23 +276,6 @@ fn revoke_access_keys(call: &Call<'_>, removed: &BTreeSet<Vec<u8>>, change: User
 fn close_affected(call: &Call<'_>, affected: &Affected) -> Flow {
     let (_, includes_self) = kill_all(call, affected_clients(call.host, affected).into_iter());
     if includes_self { Flow::Close } else { Flow::Done }
-}
-
-/// The connections that must close after a change of users.
-pub(super) fn affected_clients(host: &dyn Host, affected: &Affected) -> Vec<u64> {
-    if affected.removed.is_empty() && affected.fewer_channels.is_empty() {
-        return Vec::new();
-    }
-    let must_go = |view: &ClientView| affected.removed.contains(&view.user) || has_lost_channel(host, affected, view);
-    host.clients().views().into_iter().filter(must_go).map(|view| view.id).collect()
-}
-
-fn has_lost_channel(host: &dyn Host, affected: &Affected, view: &ClientView) -> bool {
-    let Some(left) = affected.fewer_channels.get(&view.user) else { return false };
-    [ChannelKind::Channel, ChannelKind::Shard, ChannelKind::Pattern].into_iter().any(|kind| {
-        let names = host.channels().names_of(view.id, kind);
-        names.iter().any(|name| !may_stay(left, name, kind == ChannelKind::Pattern))
-    })
 }
 
 fn getuser(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -366,7 +325,7 @@ fn dryrun(call: &mut Call<'_>) -> Result<Flow, Error> {
     let name = call.arg(2);
     let account = call.host.users().find(name).ok_or_else(|| refuse!("ERR User '{}' not found", shown(name)))?;
     let args = call.args.skip(3);
-    let resolved = run::resolve(call.table, &args).map_err(|error| match error.reply() {
+    let resolved = resolve(call.table, &args).map_err(|error| match error.reply() {
         text if text.starts_with("ERR unknown") => refuse!("ERR Command '{}' not found", shown(args.at(0))),
         _ => error,
     })?;

@@ -1,10 +1,9 @@
 //! A selector: a set of permissions for commands, keys, channels and databases. Each user has one, and may have more in
 //! parentheses. A command may run if one selector allows all of it.
 
-use super::TOPOLOGY_KEY;
 use super::command_rules::CommandRules;
 use super::user::{Defaults, RuleError};
-use super::vhosts::pattern_matches;
+use super::vhosts::{TOPOLOGY_KEY, pattern_matches};
 use crate::touches::KeyUse;
 use base::glob::{Case, glob_matches};
 

@@ -8,44 +8,13 @@
 //! read.
 
 use super::user::{ChangeError, Defaults, User};
+use crate::acl::user::NamedUser;
+use crate::acl::words::words_of;
 use std::collections::HashSet;
-
-/// A user with its name.
-pub type NamedUser = (Vec<u8>, User);
 
 /// Whether this is a valid user name.
 pub(crate) fn is_name(name: &[u8]) -> bool {
     !name.iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0 || *byte == 0x0b)
-}
-
-/// Words that are separated by white space.
-pub(crate) fn words_of(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty())
-}
-
-/// Joins the parts of each selector, from its opening to its closing parenthesis, into one rule.
-///
-/// # Errors
-/// The rule that opens a parenthesis which is never closed.
-pub(crate) fn join_parentheses<R: AsRef<[u8]>>(rules: &[R]) -> Result<Vec<Vec<u8>>, Vec<u8>> {
-    let mut joined: Vec<Vec<u8>> = Vec::new();
-    let mut opened_by: Option<&[u8]> = None;
-    for rule in rules.iter().map(AsRef::as_ref) {
-        if let (Some(_), Some(open)) = (opened_by, joined.last_mut()) {
-            open.push(b' ');
-            open.extend_from_slice(rule);
-        } else {
-            joined.push(rule.to_vec());
-            opened_by = rule.starts_with(b"(").then_some(rule);
-        }
-        if rule.ends_with(b")") {
-            opened_by = None;
-        }
-    }
-    match opened_by {
-        None => Ok(joined),
-        Some(rule) => Err(rule.to_vec()),
-    }
 }
 
 /// Parses users, one in each line: `user name rule …`. Errors call the text `source`.
@@ -131,6 +100,7 @@ pub fn print_users<'u>(users: impl Iterator<Item = (&'u [u8], &'u User)>) -> Vec
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::acl::words::join_parentheses;
     use crate::few_rows::table;
 
     fn none() -> Defaults {

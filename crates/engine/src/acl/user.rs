@@ -5,10 +5,9 @@
 use super::amqp::{AMQP_RULE_PREFIX, AmqpGrants};
 use super::policies::{AttachedPolicies, S3_RULE_PREFIX};
 use super::selector::{Selector, is_in_channels};
-use super::text::{join_parentheses, words_of};
 use super::vhosts::{VHOST_PREFIX, pattern_in_vhost};
-use crate::run::Resolved;
-use crate::table::Table;
+use super::words::{join_parentheses, words_of};
+use crate::table::{Resolved, Table};
 use crate::touches::KeyUse;
 use sha2::{Digest, Sha256};
 use wire::args::Args;
@@ -418,6 +417,9 @@ fn parse_hash(digits: &[u8]) -> Result<Hash, RuleError> {
     };
     Ok(Hash { salt, digest: base::hex::decode_lower_case(digits).ok_or(RuleError::HashMalformed)? })
 }
+
+/// A user with its name.
+pub type NamedUser = (Vec<u8>, User);
 
 #[cfg(test)]
 mod tests {

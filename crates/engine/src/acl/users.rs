@@ -7,12 +7,10 @@
 //! Invariants: the user `default`, with which connections begin, always exists. If an account is removed, or replaced
 //! when the ACL file is loaded, its connections keep it. It allows nothing from then on, unless the file has the user.
 
-use super::check::Reason;
 use super::deletions::Deletions;
-use super::log::Log;
+use super::log::{Log, Reason};
 use super::policies::PolicyDocuments;
-use super::text::NamedUser;
-use super::user::{ChangeError, Defaults, User};
+use super::user::{ChangeError, Defaults, NamedUser, User};
 use crate::quotas::Quotas;
 use crate::quotas::users::Meter;
 use crate::table::Table;

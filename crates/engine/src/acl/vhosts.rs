@@ -35,3 +35,6 @@ pub fn pattern_in_vhost<'g>(glob: &'g [u8], prefix: &[u8]) -> Option<&'g [u8]> {
         (hosts, names) => glob_matches(hosts, prefix, Case::Sensitive).then_some(names),
     }
 }
+
+/// The hash that stores the AMQP exchanges, queues, bindings and policies of a database. Key patterns treat it specially.
+pub const TOPOLOGY_KEY: &[u8] = values::databases::TOPOLOGY_KEY;

@@ -3,22 +3,20 @@
 //! Deliberately not here: selecting connections for CLIENT LIST and CLIENT KILL (`client_filter.rs`), and tracking
 //! (`messages/client_tracking.rs`).
 
+use crate::attributes::{Arity, Flags, Group, Keys, Scope};
 use crate::call::{Await, Call, Flow};
+use crate::client_line::put_line;
 use crate::connection::client_filter;
 use crate::elements::Elements;
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::help::{HELP, help};
-use crate::host::{ClientView, Host, PauseMode, Unblock};
+use crate::host::{PauseMode, Unblock};
 use crate::messages::client_tracking;
-use crate::placement::Placement;
-use crate::refuse;
-use crate::route::{Route, State};
+use crate::route::{Placement, Route, State};
 use crate::session::ReplyMode;
-use crate::spec::{Arity, Flags, Group, Keys, Scope, Spec};
-use crate::table::Table;
+use crate::spec::Spec;
 use crate::touches::Touches;
 use base::number::parse_i64;
-use wire::reply::Protocol;
 
 /// Default values for the rows here.
 const ROW: Spec = Spec {
@@ -261,7 +259,7 @@ fn switch(call: &Call<'_>, index: usize) -> Result<bool, Error> {
     }
 }
 
-fn id(call: &mut Call<'_>) -> Result<Flow, Error> {
+pub(crate) fn id(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.reply.integer(call.session.id as i64);
     Ok(Flow::Done)
 }
@@ -441,60 +439,4 @@ pub(crate) fn kill_all(call: &Call<'_>, ids: impl Iterator<Item = u64>) -> (usiz
         killed += usize::from(is_self || call.host.clients().kill(id));
     }
     (killed, includes_self)
-}
-
-/// The line of a connection in CLIENT LIST, without a line end; empty if the connection is closed.
-pub(crate) fn line_of(host: &dyn Host, id: u64) -> Vec<u8> {
-    let mut line = Vec::new();
-    if let Some(view) = host.clients().view(id) {
-        put_line(host.users().table(), &view, &mut line);
-        line.pop();
-    }
-    line
-}
-
-/// Writes a connection's line of CLIENT LIST. Fields for features that this server lacks have the value for "none".
-fn put_line(table: &Table, view: &ClientView, out: &mut Vec<u8>) {
-    let mut text = |text: &str| out.extend_from_slice(text.as_bytes());
-    text(&format!("id={} addr={} laddr={} fd={} name=", view.id, view.address, view.local_address, view.fd));
-    out.extend_from_slice(&view.name);
-    let command = view.command.map_or_else(|| "NULL".to_owned(), |number| table.full_name(number));
-    let protocol = match view.protocol {
-        Protocol::Resp2 => 2,
-        Protocol::Resp3 => 3,
-    };
-    let multi = view.queued_count.map_or(-1, |count| count as i64);
-    let middle = format!(
-        " age={} idle={} flags={} capa={} db={} sub={} psub={} ssub={} multi={multi} watch={} qbuf={} qbuf-free={} \
-         argv-mem=0 multi-mem={} rbs={} rbp={} obl={} oll=0 omem={} tot-mem={} events=r cmd={command} user={} redir={} \
-         resp={protocol} lib-name=",
-        view.age_seconds,
-        view.idle_seconds,
-        view.flags,
-        view.capabilities,
-        view.db.0,
-        view.subscriptions.channels,
-        view.subscriptions.patterns,
-        view.subscriptions.shards,
-        view.watched_count,
-        view.query_bytes,
-        view.query_free_bytes,
-        view.queued_bytes,
-        view.output_bytes,
-        view.output_bytes,
-        view.output_bytes,
-        view.output_bytes,
-        view.memory_bytes,
-        String::from_utf8_lossy(&view.user),
-        view.tracking.map_or(-1, |tracking| tracking.redirect as i64),
-    );
-    out.extend_from_slice(middle.as_bytes());
-    out.extend_from_slice(&view.lib_name);
-    out.extend_from_slice(b" lib-ver=");
-    out.extend_from_slice(&view.lib_version);
-    let end = format!(
-        " tot-net-in={} tot-net-out={} tot-cmds={}\n",
-        view.received_bytes, view.sent_bytes, view.command_count
-    );
-    out.extend_from_slice(end.as_bytes());
 }

@@ -7,9 +7,8 @@
 //! Source: behaviour of Valkey 9.1, `parseClientFiltersOrReply`.
 
 use crate::call::Call;
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::host::ClientView;
-use crate::refuse;
 use base::number::parse_i64;
 use base::{DB_COUNT, DbId};
 

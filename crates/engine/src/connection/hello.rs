@@ -3,23 +3,20 @@
 //! Deliberately not here: CLIENT and its subcommands (`client.rs`).
 
 use crate::acl;
+use crate::attributes::{Arity, Flags, Group, Keys, Scope};
 use crate::call::{Await, Call, Flow};
 use crate::elements::Elements;
-use crate::error::Error;
-use crate::host::Host;
+use crate::error::{Error, refuse};
 use crate::level::Level;
-use crate::refuse;
 use crate::route::{Data, Route, State};
-use crate::spec::{Arity, Flags, Group, Keys, Scope, Spec};
+use crate::spec::Spec;
 use crate::touches::{Dbs, Secrets, Touches};
 use base::number::parse_i64;
 use base::{DB_COUNT, DbId};
 use wire::reply::Protocol;
 
-/// The values of `redis-version`.
-pub const REDIS_VERSIONS: [&str; 3] = ["7.2.4", REDIS_VERSION, "8.8.0"];
-/// The default among them.
-pub const REDIS_VERSION: &str = "7.4.0";
+pub use crate::version::{REDIS_VERSION, REDIS_VERSIONS, redis_version};
+
 /// Larder's own release.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The name of the server in INFO.
@@ -335,12 +332,6 @@ fn hello(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.host.clients().update(call.session);
     hello_reply(call);
     Ok(Flow::Done)
-}
-
-/// The version of Redis that clients see. Many clients choose their commands by it.
-pub fn redis_version(host: &dyn Host) -> &'static str {
-    let chosen = host.setting("redis-version");
-    REDIS_VERSIONS.into_iter().find(|version| Some(*version) == chosen.as_deref()).unwrap_or(REDIS_VERSION)
 }
 
 fn hello_reply(call: &mut Call<'_>) {

@@ -4,11 +4,12 @@
 //!
 //! Source: behaviour of Valkey 9.1 `multi.c`.
 
+use crate::attributes::{Arity, Flags, Group, Keys, Scope};
 use crate::call::{Call, Flow};
 use crate::elements::Elements;
 use crate::error::Error;
 use crate::route::{Dispatch, Route, State};
-use crate::spec::{Arity, Flags, Group, Keys, Scope, Spec};
+use crate::spec::Spec;
 use crate::touches::{KeyUse, Touches};
 use crate::transaction::Transaction;
 

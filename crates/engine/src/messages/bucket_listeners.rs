@@ -11,8 +11,6 @@
 //!
 //! Invariant: a listener gets the events of a bucket in order, and none after it has missed one.
 
-use crate::abort::Ending;
-use crate::call::Call;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -124,13 +122,13 @@ struct Buffer {
     waker: Option<Waker>,
 }
 
-struct Inbox {
+pub(crate) struct Inbox {
     filter: Filter,
     buffer: Mutex<Buffer>,
 }
 
 impl Inbox {
-    fn push(&self, message: &Arc<Message>) {
+    pub(crate) fn push(&self, message: &Arc<Message>) {
         let mut buffer = self.buffer.lock();
         buffer.has_overflowed |= BUFFER_BYTES_MAX < buffer.bytes + message.json.len();
         if !buffer.has_overflowed {
@@ -169,7 +167,7 @@ impl Listeners {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    fn matching(&self, event: StreamEvent, bucket: &[u8], name: &[u8]) -> Vec<Arc<Inbox>> {
+    pub(crate) fn matching(&self, event: StreamEvent, bucket: &[u8], name: &[u8]) -> Vec<Arc<Inbox>> {
         if self.is_empty() {
             return Vec::new();
         }
@@ -185,26 +183,6 @@ impl Listeners {
     /// Whether a listener wants the reads of a blob, so that they need BLOB ACCESSED.
     pub fn wants_reads(&self, bucket: &[u8], name: &[u8]) -> bool {
         [StreamEvent::GET, StreamEvent::HEAD].into_iter().any(|event| !self.matching(event, bucket, name).is_empty())
-    }
-}
-
-/// Gives an event to the listeners that want it, unless the command is undone. Calls `json` only if there are some.
-pub fn publish(
-    call: &mut Call<'_>,
-    event: StreamEvent,
-    (bucket, name): (&[u8], &[u8]),
-    json: impl FnOnce(&Call<'_>) -> String,
-) {
-    let inboxes = call.host.bucket_listeners().map(|all| all.matching(event, bucket, name)).unwrap_or_default();
-    if !inboxes.is_empty() {
-        let message = Arc::new(Message { bucket: String::from_utf8_lossy(bucket).into_owned(), json: json(call) });
-        call.at_end(move |ending| {
-            if let Ending::Commit(..) = ending {
-                for inbox in inboxes {
-                    inbox.push(&message);
-                }
-            }
-        });
     }
 }
 

@@ -5,9 +5,8 @@
 //! Source: behaviour of Valkey 9.1 `clientTrackingCommand`.
 
 use crate::call::{Call, Flow};
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::messages::tracking::{Mode, Redirection};
-use crate::refuse;
 use crate::session::Caching;
 
 /// The options of CLIENT TRACKING.

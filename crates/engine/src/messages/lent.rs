@@ -8,7 +8,6 @@
 //! ```
 
 use crate::messages::channels::{ChannelKind, Channels, KINDS, SubscriptionCounts};
-use crate::spec::Spec;
 use base::codec::{put_bytes, put_varint};
 use base::glob::{Case, glob_matches};
 use base::{Reader, Truncated};
@@ -18,15 +17,6 @@ use std::sync::Arc;
 /// The subscribed names of one connection, by kind.
 #[derive(Clone, Debug, Default)]
 pub struct SubscriptionSet([BTreeSet<Arc<[u8]>>; KINDS.len()]);
-
-/// The kind of the subscriptions that a command begins or ends.
-pub fn kind_of(spec: &Spec) -> ChannelKind {
-    match spec.name {
-        "psubscribe" | "punsubscribe" => ChannelKind::Pattern,
-        "ssubscribe" | "sunsubscribe" => ChannelKind::Shard,
-        _ => ChannelKind::Channel,
-    }
-}
 
 impl SubscriptionSet {
     /// The present subscriptions of a connection.
@@ -120,5 +110,14 @@ impl LentSubscriptions {
         let (token, counted) = (reader.varint()?, SubscriptionSet::read(reader)?);
         let (remaining, current) = (SubscriptionSet::read(reader)?, SubscriptionSet::read(reader)?);
         Ok(LentSubscriptions { token, counted, remaining, current })
+    }
+}
+
+/// The kind of the subscriptions that a command begins or ends.
+pub fn kind_of(command: &str) -> ChannelKind {
+    match command {
+        "psubscribe" | "punsubscribe" => ChannelKind::Pattern,
+        "ssubscribe" | "sunsubscribe" => ChannelKind::Shard,
+        _ => ChannelKind::Channel,
     }
 }

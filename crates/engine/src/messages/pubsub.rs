@@ -8,13 +8,14 @@
 //! Source: behaviour of Valkey 9.1 `pubsub.c`.
 
 use crate::acl;
+use crate::attributes::{Arity, Flags, Group, Keys, Scope};
 use crate::call::{Call, Flow};
 use crate::elements::Elements;
 use crate::error::Error;
 use crate::help::{HELP, help};
 use crate::messages::channels::{ChannelKind, SubscriptionCounts};
 use crate::route::{Dispatch, Route, State};
-use crate::spec::{Arity, Flags, Group, Keys, Scope, Spec};
+use crate::spec::Spec;
 use crate::touches::{ChannelArgs, Touches};
 use base::DbId;
 use base::glob::{Case, glob_matches};
@@ -340,7 +341,7 @@ fn publish_to(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-fn names(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
+pub(crate) fn names(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     if call.arg_count() > 3 {
         return Err(wrong_subcommand(call));
     }
@@ -389,7 +390,7 @@ fn subscribed_names(call: &Call<'_>, kind: ChannelKind, glob: Option<&[u8]>) -> 
 
 fn wrong_subcommand(call: &Call<'_>) -> Error {
     let shown = String::from_utf8_lossy(call.arg(1));
-    crate::refuse!("ERR unknown subcommand or wrong number of arguments for '{shown}'. Try PUBSUB HELP.")
+    crate::error::refuse!("ERR unknown subcommand or wrong number of arguments for '{shown}'. Try PUBSUB HELP.")
 }
 
 fn number_of_patterns(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -420,7 +421,7 @@ fn number_of_subscribers(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow,
 }
 
 /// The number of connections of all nodes that have subscribed to a name.
-fn subscribers_of(call: &Call<'_>, kind: ChannelKind, name: &[u8]) -> usize {
+pub(crate) fn subscribers_of(call: &Call<'_>, kind: ChannelKind, name: &[u8]) -> usize {
     let channels = call.host.channels();
     let count = channels.subscribers_of(kind, name) + channels.remote().subscribers_of(kind, name);
     call.session.lent_subscriptions.as_ref().map_or(count, |lent| lent.subscribers_of(kind, name, count))

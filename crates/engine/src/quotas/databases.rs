@@ -13,14 +13,15 @@
 //! Deliberately not here: counting the bytes ([`keyspace::shard::usage`]), and ending a loan (`ops::quotas`).
 
 use super::registry::{DatabaseQuota, QuotaKind, grown_loan, loan_bytes_max, nearly_full_bytes};
-use crate::abort::Ending;
+use crate::attributes::{Flags, Group, Keys};
 use crate::call::{Call, Flow};
 use crate::error::{Error, Limit};
-use crate::nested::Origin;
+use crate::observer::Origin;
 use crate::route::Dispatch;
-use crate::run::Resolved;
-use crate::spec::{Flags, Group, Keys, Spec};
-use crate::table::Table;
+use crate::spec::Spec;
+use crate::state::WorkerPart;
+use crate::table::{Resolved, Table};
+use crate::undo::{Ending, Writes};
 use base::{DB_COUNT, DbId};
 use wire::args::Args;
 
@@ -31,23 +32,6 @@ const LENT_BYTES: u64 = 64 << 10;
 pub fn may_take(spec: &Spec) -> bool {
     let adds = spec.flags.has(Flags::DENYOOM) && spec.route.dispatch != Dispatch::ListMove;
     spec.flags.has(Flags::WRITE) && !adds && !matches!(spec.group, Group::Generic | Group::String)
-}
-
-/// One shard's part of a transaction that is judged as a worker's.
-pub(crate) struct WorkerPart {
-    has_taken: bool,
-}
-
-/// What commands have done, as far as a quota cares.
-#[derive(Clone, Copy, Default)]
-pub struct Writes {
-    adds: bool,
-    pushes: bool,
-    takes: bool,
-    /// They are steps of a transaction or a script.
-    are_steps: bool,
-    /// The loan with what their elements will add to it.
-    lent_bytes: u64,
 }
 
 impl Writes {

@@ -5,8 +5,9 @@
 //! Deliberately not here: which keys go, and how many in each shard ([`keyspace::eviction`]).
 
 use super::registry::Quotas;
+use crate::engine::{Engine, Scratch};
 use crate::role::Role;
-use crate::run::{Engine, Moment, Scratch};
+use crate::run::Moment;
 use base::{DB_COUNT, DbId};
 
 /// About the time of one eviction.

@@ -6,15 +6,15 @@
 //!
 //! Invariant: a row with an unknown kind or value is kept, and has no effect.
 
-use crate::acl::catalog::Changes;
-use crate::error::Error;
-use crate::refuse;
+use crate::acl::edit::Changes;
+use crate::error::{Error, refuse};
 use base::number::parse_u64;
 use base::{DB_COUNT, DbId};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU16, AtomicU64, AtomicUsize};
 
 /// The number of database quotas in this process. It is global so that a command can read it with one load.
 static DATABASE_QUOTA_COUNT: AtomicUsize = AtomicUsize::new(0);

@@ -2,14 +2,14 @@
 
 use super::registry::{QuotaKind, database_named};
 use super::users::is_administrator;
-use crate::acl::catalog::Edit;
+use crate::acl::edit::Edit;
 use crate::acl::submit;
+use crate::attributes::{Arity, Scope};
 use crate::call::{Call, Flow};
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::help::{HELP, help};
-use crate::refuse;
 use crate::route::Route;
-use crate::spec::{ADMIN, Arity, ROW, Scope, Spec};
+use crate::spec::{ADMIN, ROW, Spec};
 use base::DB_COUNT;
 use base::number::parse_u64;
 use base::size::parse_bytes;

@@ -8,12 +8,14 @@
 
 use super::registry::{Quota, QuotaKind};
 use crate::acl::{Account, User, Users};
+use crate::attributes::Flags;
 use crate::error::Error;
-use crate::spec::{Flags, Spec};
+use crate::spec::Spec;
 use crate::table::Table;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 const SECOND_NS: u64 = 1_000_000_000;
 

@@ -7,8 +7,8 @@
 //! killed only if its node stops leading a cluster.
 
 use crate::error::{Error, Limit};
-use crate::scripts::declared_keys::Locks;
-use crate::scripts::libraries::Libraries;
+use crate::scripts::library_set::Libraries;
+use crate::scripts::locks::Locks;
 use budget::{Charge, Part};
 use script::{Digest, Kind, ScriptFlags, Stop};
 use std::collections::HashMap;

@@ -19,16 +19,23 @@
 //! to the journal. A script ends at its next command once another node leads the cluster.
 
 use crate::acl::{self, Context};
+use crate::attributes::{Flags, Scope};
 use crate::call::{Await, Call, Flow};
+use crate::engine::{Engine, Scratch};
 use crate::error::Error;
-use crate::nested::Origin;
-use crate::run::{self, Engine, Moment, Scratch};
-use crate::runner::{Mode, Runner, Work};
+use crate::locking::{busy, partitions};
+use crate::mode::Mode;
+use crate::observer::Origin;
+use crate::resolve::resolve;
+use crate::run::Moment;
+use crate::runner::{Runner, Work};
 use crate::scripts::cache::Scripts;
-use crate::scripts::declared_keys::Locks;
+use crate::scripts::debugging::{DebugMode, Debugging};
+use crate::scripts::locks::Locks;
 use crate::scripts::run::{NO_SCRIPT, key_count, lua_options, may_begin, outcome_of, resolve_within, script_header};
 use crate::session::Session;
-use crate::spec::{Flags, Scope, Spec};
+use crate::spec::Spec;
+use crate::table::Resolved;
 use base::{DB_COUNT, DbId, PartitionId};
 use journal::Position;
 use keyspace::index::hashed::KeyCursor;
@@ -56,15 +63,6 @@ const TOO_MUCH: Error = Error::text(
 const ELSEWHERE: &str = "CLUSTERDOWN this node stopped leading the cluster; the debugged script has ended";
 const TOO_LARGE: &str = "OOM command not allowed: the debugged script has filled the memory it may use.";
 
-/// What happens to the changes of a debugged script.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DebugMode {
-    /// They are discarded, and other clients do not wait (YES).
-    Apart,
-    /// They stay, and other clients wait (SYNC).
-    Sync,
-}
-
 /// The connection to the debugger's client, provided by the server.
 pub trait DebugLine {
     /// Sends bytes that reveal committed changes up to `revealed`.
@@ -75,16 +73,6 @@ pub trait DebugLine {
 
     /// Whether the client is known to have disconnected. Bytes that it sent before can still be received.
     fn is_gone(&self) -> bool;
-}
-
-/// A script to run under a debugger.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Debugging {
-    /// What happens to its changes.
-    pub mode: DebugMode,
-    read_only: bool,
-    /// The command that runs it.
-    args: Vec<Vec<u8>>,
 }
 
 /// The result of a session.
@@ -256,7 +244,7 @@ struct Stage<'s> {
 }
 
 impl Stage<'_> {
-    fn ready(&mut self, args: &Args<'_>) -> Result<run::Resolved, Error> {
+    fn ready(&mut self, args: &Args<'_>) -> Result<Resolved, Error> {
         if self.seen.has_waited.take() {
             self.moment = (self.moments)();
         }
@@ -274,13 +262,13 @@ impl Stage<'_> {
     }
 
     /// Runs one command as a transaction of its own. Returns whether its reply is an error.
-    fn step(&mut self, resolved: run::Resolved, args: Args<'_>, protocol: Protocol, out: &mut Vec<u8>) -> bool {
+    fn step(&mut self, resolved: Resolved, args: Args<'_>, protocol: Protocol, out: &mut Vec<u8>) -> bool {
         let Stage { engine, session, moment, own, scratch, seen, .. } = self;
         let (keyspace, mode) =
             own.as_ref().map_or((engine.keyspace, Mode::Client), |own| (&own.keyspace, Mode::OnCopies));
         let ids = match own {
             Some(_) => keyspace.ids().collect(),
-            None => run::partitions(keyspace, resolved.spec, &args, &KeyCursor::default()).unwrap_or_default(),
+            None => partitions(keyspace, resolved.spec, &args, &KeyCursor::default()).unwrap_or_default(),
         };
         let work =
             Work { mode, partitions: &ids, flags: resolved.spec.flags | Flags::RUNS_OTHERS, args, has_steps: true };
@@ -304,7 +292,7 @@ impl Stage<'_> {
         let error = match ran {
             Ok(Ok(is_refused)) => return is_refused,
             Ok(Err(error)) => error,
-            Err(BeginError::Busy) => run::busy(engine),
+            Err(BeginError::Busy) => busy(engine),
             Err(BeginError::NotLeader) => {
                 self.is_deposed = true;
                 Error::text(ELSEWHERE)
@@ -335,7 +323,7 @@ impl ScriptHost for Stage<'_> {
     }
 
     fn permitted(&mut self, args: Args<'_>) -> Option<bool> {
-        run::resolve(self.engine.table, &args).ok().map(|resolved| acl::may_run(self.session, resolved, &args))
+        resolve(self.engine.table, &args).ok().map(|resolved| acl::may_run(self.session, resolved, &args))
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {

@@ -3,18 +3,11 @@
 //! `script` lists the calls in a script's code; this file compares them with the command table. The answer is no whenever
 //! there is doubt. See docs/adr/0012-scripts-and-their-locks.md.
 
-use crate::spec::{Keys, Scope};
+use crate::attributes::{Keys, Scope};
 use crate::table::Table;
 use script::{CallSite, Operand};
 
-/// The partitions that a script locks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Locks {
-    /// Those of its declared keys.
-    DeclaredKeys,
-    /// All.
-    All,
-}
+pub use crate::scripts::locks::Locks;
 
 impl Locks {
     /// The locks for a script with these calls. `calls` is `None` if they could not be determined.

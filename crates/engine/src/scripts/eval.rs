@@ -2,15 +2,16 @@
 //!
 //! Deliberately not here: running scripts (`run.rs`), the script cache (`cache.rs`), functions (`functions.rs`).
 
+use crate::attributes::{Arity, Flags, Group, Keys, Scope};
 use crate::call::{Call, Flow};
 use crate::error::Error;
 use crate::help::{HELP, help};
 use crate::host::Host;
 use crate::modules::put_modules;
 use crate::route::{Dispatch, Merge, Route, State};
-use crate::scripts::debug::DebugMode;
+use crate::scripts::debugging::DebugMode;
 use crate::scripts::run::{eval, register};
-use crate::spec::{ADMIN, Arity, Flags, Group, Keys, ROW, Scope, Spec};
+use crate::spec::{ADMIN, ROW, Spec};
 use script::{Digest, sha1_hex};
 
 /// The leader of each shard has a script cache of its own.

@@ -12,10 +12,14 @@
 
 pub mod cache;
 pub(crate) mod debug;
+pub(crate) mod debugging;
 pub mod declared_keys;
 pub mod eval;
 pub mod functions;
 pub mod libraries;
+mod library_set;
+pub(crate) mod located;
+mod locks;
 pub(crate) mod run;
 
 use crate::spec::Spec;

@@ -12,21 +12,24 @@
 //! script cache (`cache.rs`).
 
 use crate::acl::{self, Context};
+use crate::attributes::{Flags, Scope};
 use crate::call::{Call, Flow};
-use crate::error::{Error, Limit};
+use crate::engine::Engine;
+use crate::error::{Error, Limit, refuse};
 use crate::host::Host;
-use crate::nested::Origin;
-use crate::refuse;
-use crate::run::{self, Engine, PartitionIds, Resolved};
-use crate::runner::Mode;
+use crate::locking::PartitionIds;
+use crate::mode::Mode;
+use crate::nested::is_remembered;
+use crate::observer::Origin;
+use crate::resolve::resolve;
 use crate::scripts::cache::{About, Running, Script, Scripts};
 use crate::scripts::debug;
-use crate::scripts::declared_keys::Locks;
-use crate::scripts::libraries::FoundFunction;
+use crate::scripts::located::Located;
+use crate::scripts::locks::Locks;
 use crate::session::Session;
-use crate::spec::{Flags, Scope, Spec};
+use crate::spec::Spec;
 use crate::state::CommandState;
-use crate::table::Table;
+use crate::table::{Resolved, Table};
 use base::PartitionId;
 use base::number::parse_i64;
 use journal::Position;
@@ -56,40 +59,6 @@ const COMPILED_LOCKED_BYTES_MAX: usize = 16 << 10;
 
 const NO_ALLOW_OOM: &str = "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'";
 pub(crate) const NO_SCRIPT: Error = Error::text("NOSCRIPT No matching script. Please use EVAL.");
-
-/// The script or function that a command names. It is looked up before locks are taken.
-#[derive(Clone, Debug)]
-pub enum Located {
-    /// A script.
-    Script {
-        /// Its SHA-1 name.
-        sha: Digest,
-        /// The script, if it is known.
-        script: Option<Arc<Script>>,
-    },
-    /// A script that could not be compiled.
-    Invalid(Error),
-    /// A function of a library.
-    Function {
-        /// The function, if it exists.
-        found: Option<FoundFunction>,
-        /// The journal position that this reveals. If it is unknown, all partitions are locked.
-        revealed: Option<Position>,
-    },
-}
-
-impl Located {
-    /// Whether it is known to use only its declared keys.
-    pub(crate) fn uses_only_declared_keys(&self) -> bool {
-        match self {
-            Located::Script { script, .. } => script.as_ref().is_some_and(|script| script.locks == Locks::DeclaredKeys),
-            Located::Invalid(_) => true,
-            Located::Function { found, revealed } => {
-                revealed.is_some() && found.as_ref().is_some_and(|found| found.function().locks == Locks::DeclaredKeys)
-            }
-        }
-    }
-}
 
 /// Whether a script or function may use other keys than those that its command declares.
 pub fn may_use_undeclared_keys(scripts: &Scripts, spec: &Spec, args: &Args<'_>) -> bool {
@@ -225,7 +194,7 @@ fn take_lua(host: &dyn Host, kind: Kind) -> OfThread {
 /// The options of a new Lua state.
 pub(crate) fn lua_options(host: &dyn Host, kind: Kind) -> Options {
     let insecure = host.setting("lua-enable-insecure-api").is_some_and(|value| value == "yes");
-    Options { kind, insecure, version: crate::connection::hello::redis_version(host), seed: host.random() }
+    Options { kind, insecure, version: crate::version::redis_version(host), seed: host.random() }
 }
 
 fn give_back(mut of_thread: OfThread) {
@@ -480,10 +449,10 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
     let outcome = call.abort_cause().map_or_else(|| judge(call, ended, (kind, has_written), reply), Err);
     let outcome = outcome.and_then(|()| {
         if !is_complete {
-            return Err(crate::room::EXHAUSTED);
+            return Err(crate::error::EXHAUSTED);
         }
         call.reply.script_result(reply, is_draft);
-        if call.reply.is_refused() { Err(crate::room::NO_MEMORY) } else { Ok(()) }
+        if call.reply.is_refused() { Err(crate::error::NO_MEMORY) } else { Ok(()) }
     });
     if let (Err(_), Some(start)) = (&outcome, &start) {
         call.roll_back(start);
@@ -572,7 +541,7 @@ pub(crate) fn resolve_within(
     may_write: bool,
     refuse_growth: Option<Shortage>,
 ) -> Result<Resolved, Error> {
-    let resolved = run::resolve(table, args).map_err(|error| {
+    let resolved = resolve(table, args).map_err(|error| {
         let is_unknown =
             |top: &Spec| !top.subcommands.is_empty() && args.nth(1).is_some_and(|name| top.subcommand(name).is_none());
         match table.find_for_client(args.at(0)) {
@@ -628,7 +597,7 @@ impl ScriptHost for Within<'_, '_> {
     }
 
     fn permitted(&mut self, args: Args<'_>) -> Option<bool> {
-        run::resolve(self.call.table, &args).ok().map(|resolved| acl::may_run(self.call.session, resolved, &args))
+        resolve(self.call.table, &args).ok().map(|resolved| acl::may_run(self.call.session, resolved, &args))
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {
@@ -676,7 +645,7 @@ impl Within<'_, '_> {
     /// not declared, all declared keys are remembered, too. Redis 7.0 always does that.
     #[cold]
     fn remember_declared(&mut self, spec: &Spec, args: &Args<'_>) {
-        if self.remembers_all || !run::is_remembered(self.call.session, spec) {
+        if self.remembers_all || !is_remembered(self.call.session, spec) {
             return;
         }
         if self.keys.is_empty() {

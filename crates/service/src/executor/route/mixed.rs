@@ -20,7 +20,7 @@ use wire::value::Value;
 
 /// Applies a command that subscribes or unsubscribes. Returns the number of its replies.
 fn apply(subscriptions: &mut SubscriptionSet, resolved: &Resolved, args: &Args<'_>) -> usize {
-    let (names, named) = (subscriptions.names(kind_of(resolved.spec)), args.skip(1));
+    let (names, named) = (subscriptions.names(kind_of(resolved.spec.name)), args.skip(1));
     if !unsubscribes(resolved.spec) {
         names.extend(named.iter().map(Arc::from));
     } else if named.count() == 0 {
