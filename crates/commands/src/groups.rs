@@ -7,22 +7,20 @@ use crate::{
 };
 use engine::spec::Spec;
 use engine::table::Table;
-use engine::{connection, messages, quotas, scripts};
+use engine::{handlers, scripts};
 
 /// The rows of each folder. Those of each file are sorted by name.
 static GROUPS: &[&[&[Spec]]] = &[
     blobs::ROWS,
-    connection::ROWS,
     documents::ROWS,
     filters::ROWS,
+    handlers::ROWS,
     hashes::ROWS,
     hll::ROWS,
     hustdb::ROWS,
     keys::ROWS,
     lists::ROWS,
-    messages::ROWS,
     queues::ROWS,
-    quotas::ROWS,
     scripts::ROWS,
     server::ROWS,
     sets::ROWS,

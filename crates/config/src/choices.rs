@@ -48,7 +48,7 @@ pub const RDB_VERSION_CHECKS: &[Choice] = &[Choice::same("strict"), Choice::same
 /// When a script may catch a limit of the server.
 pub const CATCH_LIMITS: &[Choice] = &[Choice::same("before-write"), Choice::same("always"), Choice::same("never")];
 
-/// The versions of Redis that the server can report. The same as `engine::connection::hello::REDIS_VERSIONS`.
+/// The versions of Redis that the server can report. The same as `engine::handlers::hello::REDIS_VERSIONS`.
 pub const REDIS_VERSIONS: &[Choice] = &[Choice::same("7.2.4"), Choice::same("7.4.0"), Choice::same("8.8.0")];
 
 /// Whose results JSON commands have.

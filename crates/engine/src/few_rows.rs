@@ -1,11 +1,10 @@
 //! A small command table for the tests of this crate: its own commands, and rows without handlers for some others.
 
-use crate::attributes::{Arity, Flags, Group, Keys};
-use crate::connection;
-use crate::messages;
+use crate::context::spec::{ADMIN, ROW, Spec};
+use crate::context::table::Table;
+use crate::handlers;
 use crate::scripts;
-use crate::spec::{ADMIN, ROW, Spec};
-use crate::table::Table;
+use crate::types::attributes::{Arity, Flags, Group, Keys};
 use std::sync::LazyLock;
 
 const READ: Spec = Spec {
@@ -32,7 +31,7 @@ static OTHERS: &[Spec] = &[
 
 pub(crate) fn table() -> &'static Table {
     static TABLE: LazyLock<Table> = LazyLock::new(|| {
-        let own = [connection::ROWS, messages::ROWS, scripts::ROWS].into_iter().flatten().copied().flatten();
+        let own = [handlers::ROWS, scripts::ROWS].into_iter().flatten().copied().flatten();
         Table::new(own.chain(OTHERS))
     });
     &TABLE

@@ -7,23 +7,24 @@
 //! This path has no task switch, no channel and no system call. Deliberately not here: waiting. If a value must be read
 //! or a disk synced first, that is returned to the connection, which waits.
 
+pub mod exec;
+pub mod waiting;
+
 use crate::acl;
-use crate::attributes::{Flags, Scope};
-use crate::call::{Await, Call, Flow};
-use crate::error::{Error, NO_MEMORY, refuse};
-use crate::exec;
-use crate::footprint::Footprint;
-use crate::locking::{busy, has_yielded, partitions};
-use crate::mode::Mode;
-use crate::nested::remember;
-use crate::observer::Origin;
-use crate::record_size;
-use crate::reserve::{self, LARGE_BYTES};
-use crate::room::ensure_copies_fit;
-use crate::runner::{Runner, Work};
+use crate::context::call::{Await, Call, Flow};
+use crate::context::footprint::Footprint;
+use crate::context::observer::Origin;
+use crate::context::session::Session;
+use crate::context::spec::Spec;
+use crate::runner::locking::{busy, has_yielded, partitions};
+
+use crate::runner::reserve::{self, LARGE_BYTES};
+use crate::runner::room::ensure_copies_fit;
+use crate::runner::{Runner, Work, record_size};
 use crate::scripts::run::locks;
-use crate::session::Session;
-use crate::spec::Spec;
+use crate::types::attributes::{Flags, Scope};
+use crate::types::error::{Error, NO_MEMORY, refuse};
+use crate::types::mode::Mode;
 use base::PartitionId;
 use keyspace::BeginError;
 use keyspace::index::hashed::HashedKeys;
@@ -34,10 +35,11 @@ use wire::args::Args;
 use wire::reply::Reply;
 use wire::reply_memory::ReplyMemory;
 
-pub use crate::engine::{Engine, Ran, Scratch};
-pub use crate::outcome::{Retry, Verdict};
-pub use crate::resolve::{resolve, resolve_internal, unknown_command};
-pub use crate::table::Resolved;
+pub use crate::context::engine::{Engine, Ran, Scratch};
+pub use crate::context::resolve::{resolve, resolve_internal, unknown_command};
+pub use crate::context::table::Resolved;
+pub use crate::runner::nested::remember;
+pub use crate::types::outcome::{Retry, Verdict};
 pub use keyspace::tx::moment::{Moment, Shortage};
 
 /// Runs a command that `resolve` found. The reply, error replies included, is appended to `out`.

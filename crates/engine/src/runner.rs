@@ -4,24 +4,56 @@
 //! begin: make room, lock ─► step: check, handler ─► … ─► check disk and quotas ─► finish: account, commit
 //!                               └─► a limit ───────────────────┴─► roll back ─┘
 //! ```
-//! Only this file constructs a [`Call`], and only `Mode::checks` exempts one from a check.
+//! Only this file constructs a [`Call`]. The files of its folder add the steps and the checks as methods of `Call`:
 //!
-//! Deliberately not here: which partitions to lock, and whether a shard has the keys (`admission.rs`).
+//! | file | what it does |
+//! |---|---|
+//! | `locking.rs`, `further_keys.rs` | which partitions to lock; keys that are known only under the locks |
+//! | `admission.rs`, `script_slots.rs` | whether this shard may run a command, or a command of a script |
+//! | `across.rs` | commands whose keys are in several slots |
+//! | `nested.rs` | runs one command inside another one's transaction |
+//! | `abort.rs`, `catching.rs` | undoes a transaction or a script; which limits a script may catch |
+//! | `loadable.rs`, `repair.rs`, `staging.rs` | commands that need cold keys, a repair, or files for large bodies |
+//! | `room.rs`, `undo_memory.rs` | the memory for a command's work and for its undo log |
+//! | `record_size.rs`, `reserve.rs` | the size of a record; which writes a full disk still takes |
+//! | `quotas/` | the quotas of databases |
+//! | `role_check.rs`, `declared.rs` | what a replica of Redis refuses; protects the queues that AMQP has declared |
+//! | `bucket_events.rs` | sends the events of buckets at the commit |
+
+pub mod abort;
+pub mod across;
+mod admission;
+pub mod bucket_events;
+mod catching;
+mod declared;
+pub mod further_keys;
+pub mod loadable;
+pub(crate) mod locking;
+pub mod nested;
+pub mod quotas;
+pub mod record_size;
+pub(crate) mod repair;
+pub(crate) mod reserve;
+pub(crate) mod role_check;
+pub mod room;
+mod script_slots;
+pub mod staging;
+mod undo_memory;
 
 use crate::acl::{self, Context};
-use crate::attributes::Flags;
-use crate::call::{Call, Flow};
-use crate::engine::{Engine, Ran, Scratch};
-use crate::error::Error;
-use crate::footprint::Footprint;
-use crate::observer::Origin;
-use crate::outcome::Retry;
-use crate::quotas;
-use crate::record_size::ensure_args_fit;
+use crate::catalog::quotas::has_database_quotas;
+use crate::context::call::{Call, Flow};
+use crate::context::engine::{Engine, Ran, Scratch};
+use crate::context::footprint::Footprint;
+use crate::context::observer::Origin;
+use crate::context::session::Session;
+use crate::context::table::Resolved;
+use crate::context::transaction::Transaction;
 use crate::run::Moment;
-use crate::session::Session;
-use crate::table::Resolved;
-use crate::transaction::Transaction;
+use crate::runner::record_size::ensure_args_fit;
+use crate::types::attributes::Flags;
+use crate::types::error::Error;
+use crate::types::outcome::Retry;
 use base::PartitionId;
 use keyspace::index::Purpose;
 use keyspace::index::hashed::HashedKeys;
@@ -32,7 +64,7 @@ use std::cell::Cell;
 use wire::args::Args;
 use wire::reply::Reply;
 
-pub use crate::mode::Mode;
+pub use crate::types::mode::Mode;
 
 /// What is about to run.
 #[derive(Clone, Copy)]
@@ -101,7 +133,7 @@ impl<'e> Runner<'e> {
         scratch: &'e mut Scratch,
     ) -> Result<Runner<'e>, BeginError> {
         let Work { mode, partitions, flags, args, has_steps } = work;
-        if mode == Mode::Client && flags.is_held() && quotas::has_database_quotas() {
+        if mode == Mode::Client && flags.is_held() && has_database_quotas() {
             quotas::eviction::make_room(engine, moment, scratch);
         }
         let Engine { keyspace, journal, table, host, observer } = engine;
@@ -238,7 +270,7 @@ impl<'e> Runner<'e> {
         if call.state.is_some() {
             call.end_undo();
         }
-        if quotas::has_database_quotas() {
+        if has_database_quotas() {
             call.tx.count_usage(call.host.users().quotas().database_bits());
         }
         if self.accounts_memory && (call.tx.has_changes() || call.tx.has_pages()) {
@@ -289,7 +321,7 @@ impl Call<'_> {
         }
         self.check_role(spec)?;
         self.protect_declared(resolved)?;
-        if quotas::has_database_quotas() {
+        if has_database_quotas() {
             self.handle_under_quota(resolved, origin)
         } else {
             self.relay_or_handle(resolved, origin)

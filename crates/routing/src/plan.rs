@@ -139,7 +139,7 @@ mod tests {
         let keyless = rows().filter(|resolved| uses_data(resolved) && matches!(resolved.spec.keys, Keys::None));
         let refused: Vec<String> = keyless.filter(is_refused).map(|resolved| resolved.full_name()).collect();
         // RESYNC uses two databases. SWAPDB is refused for two different ones.
-        assert_eq!(refused, ["hustdb|resync"], "set `route` in the new row; see engine/src/route.rs");
+        assert_eq!(refused, ["hustdb|resync"], "set `route` in the new row; see engine/src/types/route.rs");
     }
 
     #[test]

@@ -17,7 +17,7 @@ use config::{
     ConfigError, ConfigFile, FILE_VARIABLE, Inputs, Loaded, RedisCommandLine, SettingId, effective_toml, load,
     sample_toml, variables_as_text,
 };
-use engine::connection::hello::REDIS_VERSION;
+use engine::handlers::hello::REDIS_VERSION;
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::io::Write;

@@ -13,7 +13,7 @@ use std::path::Path;
 /// Most files in an import cycle.
 const CYCLE_FILES_MAX: usize = 35;
 /// The crates that are reported, but may still have a larger cycle.
-const EXEMPT: &[&str] = &["crates/engine", "crates/node"];
+const EXEMPT: &[&str] = &["crates/node"];
 
 /// The broken rules, as text.
 pub fn problems(sources: &[Source]) -> Vec<String> {

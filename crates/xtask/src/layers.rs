@@ -10,6 +10,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         "lib", "start", "dispatch", "node_hooks", "admin", "verify", "membership", "shards", "replicas", "blobs",
         "forwarding", "member",
     ]),
+    ("crates/engine/src", &[
+        "lib", "handlers", "run", "scripts", "runner", "acl", "context", "script_cache", "messages", "catalog",
+        "formats", "views", "types",
+    ]),
     ("crates/keyspace/src", &[
         "lib", "checksums", "digest", "checkpoint", "replay", "read_ahead", "prefetch", "eviction", "tx", "shard",
         "partition", "database", "key_file", "record", "index",

@@ -7,9 +7,9 @@ use crate::server::replicaof::REPLICAOF;
 use base::number::parse_i64;
 use engine::acl::Categories;
 use engine::call::{Await, Call, Flow};
-use engine::connection::client::timeout_ms;
-use engine::connection::hello::VERSION;
 use engine::error::Error;
+use engine::handlers::client::timeout_ms;
+use engine::handlers::hello::VERSION;
 use engine::route::{Data, Dispatch, Route, State};
 use engine::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
 use engine::touches::Touches;
@@ -23,7 +23,7 @@ const WAITING: Route = Route { dispatch: Dispatch::WrittenShards, ..Route::ANYWH
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
-    engine::acl::ACL,
+    engine::handlers::acl::ACL,
     Spec {
         name: "backup",
         arity: Arity::AtLeast(2),

@@ -98,7 +98,7 @@ fn rewrite(call: &mut Call<'_>) -> Result<Flow, Error> {
         call.host.users().ensure_savable().map_err(|reason| Error::Reply(format!("ERR {reason}").into()))?;
     }
     call.host.rewrite_settings().map_err(|refusal| Error::Reply(refusal.into()))?;
-    Ok(acl::reply_saved(call))
+    Ok(engine::handlers::acl::reply_saved(call))
 }
 
 fn resetstat(call: &mut Call<'_>) -> Result<Flow, Error> {

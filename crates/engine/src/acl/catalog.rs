@@ -16,22 +16,22 @@
 //!
 //! Invariants: no row contains a password. Rows with other names are kept unchanged.
 
-use super::deletions::{Cause, DELETIONS_MAX};
-use super::policies::POLICY_ROW;
-use super::user::{Defaults, User};
-use super::users::{Affected, DEFAULT, Users};
-use crate::acl::user::{ChangeError, may_stay};
-use crate::call::{Await, Call, Flow};
-use crate::error::{Error, refuse};
-use crate::host::{ClientView, Host};
+use crate::catalog::deletions::{Cause, DELETIONS_MAX};
+use crate::catalog::policies::POLICY_ROW;
+use crate::catalog::quotas::{QuotaKind, encode_limit};
+use crate::context::call::{Await, Call, Flow};
+use crate::context::host::{ClientView, Host};
+use crate::context::table::Table;
+use crate::context::users::quotas::follow;
+use crate::context::users::user::{ChangeError, Defaults, User, may_stay};
+use crate::context::users::{Affected, DEFAULT, Users};
 use crate::messages::channels::ChannelKind;
-use crate::quotas::{self, QuotaKind};
-use crate::table::Table;
+use crate::types::error::{Error, refuse};
 use base::TimeMs;
 use base::number::{parse_i64, parse_u64};
 use sha2::{Digest, Sha256};
 
-pub use crate::acl::edit::{Changes, Edit, Edited, Rows, USER};
+pub use crate::catalog::edit::{Changes, Edit, Edited, Rows, USER};
 
 /// The name of the row with the version.
 pub const VERSION: &[u8] = b"version";
@@ -158,7 +158,7 @@ pub fn enforce(host: &dyn Host, changes: &Changes, is_first: bool) -> Vec<u64> {
     let changed_users =
         changes.keys().filter_map(|row| row.strip_prefix(USER).or_else(|| Some(parse_gone_row(row)?.1)));
     for name in changed_users.chain(users.quotas().enforce(changes)) {
-        quotas::users::follow(users, name);
+        follow(users, name);
     }
     if has_deletions {
         host.purge_access_keys();
@@ -455,7 +455,7 @@ impl Edit {
                 }
             }
             Edit::Quota { row, limit } => {
-                editor.set(row, limit.map(|(limit, evicts)| quotas::encode_limit(limit, evicts)).as_ref());
+                editor.set(row, limit.map(|(limit, evicts)| encode_limit(limit, evicts)).as_ref());
             }
             Edit::Policy { name, text } => editor.set_policy(name, text.as_ref())?,
             Edit::Saved(contents) => editor.record_file(contents),
@@ -487,7 +487,7 @@ pub(crate) fn shown(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(bytes)
 }
 
-pub(super) fn rule_refusal(error: ChangeError) -> Error {
+pub(crate) fn rule_refusal(error: ChangeError) -> Error {
     match error {
         ChangeError::Unmatched(rule) => {
             refuse!("ERR Unmatched parenthesis in acl selector starting at '{}'.", shown(&rule))
@@ -498,7 +498,7 @@ pub(super) fn rule_refusal(error: ChangeError) -> Error {
     }
 }
 
-/// Changes the catalog, and replies. The command's row must have [`Scope::Each`](crate::attributes::Scope::Each), so that EXEC locks the catalog.
+/// Changes the catalog, and replies. The command's row must have [`Scope::Each`](crate::types::attributes::Scope::Each), so that EXEC locks the catalog.
 pub fn submit(call: &mut Call<'_>, edit: Edit) -> Result<Flow, Error> {
     if call.may_wait {
         return Ok(Flow::Await(Await::Catalog(Box::new(edit))));
@@ -510,7 +510,7 @@ pub fn submit(call: &mut Call<'_>, edit: Edit) -> Result<Flow, Error> {
 }
 
 /// The connections that must close after a change of users.
-pub(super) fn affected_clients(host: &dyn Host, affected: &Affected) -> Vec<u64> {
+pub(crate) fn affected_clients(host: &dyn Host, affected: &Affected) -> Vec<u64> {
     if affected.removed.is_empty() && affected.fewer_channels.is_empty() {
         return Vec::new();
     }

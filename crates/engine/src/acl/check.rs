@@ -6,14 +6,14 @@
 //!
 //! Source: `ACLSelectorCheckCmd` and `ACLCheckAllUserCommandPerm` of Valkey 9.1, for this order.
 
-use super::categories::Categories;
-use super::selector::Selector;
-use super::user::User;
-use crate::acl::log::Reason;
-use crate::attributes::{Flags, Group, Keys};
-use crate::spec::Spec;
-use crate::table::Resolved;
-use crate::touches::{ChannelArgs, Dbs};
+use crate::context::categories::Categories;
+use crate::context::spec::Spec;
+use crate::context::table::Resolved;
+use crate::context::touches::{ChannelArgs, Dbs};
+use crate::context::users::log::Reason;
+use crate::context::users::selector::Selector;
+use crate::context::users::user::User;
+use crate::types::attributes::{Flags, Group, Keys};
 use base::number::parse_i64;
 use base::{DB_COUNT, DbId};
 use std::borrow::Cow;

@@ -4,16 +4,16 @@
 //! Source: `processCommand`, `execCommand` and `scriptCall` of Valkey 9.1, for the texts.
 
 use super::check::{Denied, check, check_reading_all};
-use super::log::{Entry, Reason};
-use super::users::Account;
-use crate::attributes::Group;
-use crate::call::Call;
-use crate::client_line::line_of;
-use crate::error::{Error, refuse};
-use crate::host::Host;
-use crate::resolve::resolve_internal;
-use crate::session::Session;
-use crate::table::Resolved;
+use crate::context::call::Call;
+use crate::context::client_line::line_of;
+use crate::context::host::Host;
+use crate::context::resolve::resolve_internal;
+use crate::context::session::Session;
+use crate::context::table::Resolved;
+use crate::context::users::Account;
+use crate::context::users::log::{Entry, Reason};
+use crate::types::attributes::Group;
+use crate::types::error::{Error, refuse};
 use base::DbId;
 use std::sync::Arc;
 use wire::args::Args;
@@ -243,7 +243,7 @@ pub fn may_run_with_other_keys(session: &Session, resolved: Resolved, args: &Arg
 }
 
 /// Whether a user may connect beyond `maxclients`: it has a password, and may raise the limit or close connections.
-pub fn has_reserved_slot(account: &Account, users: &super::Users) -> bool {
+pub fn has_reserved_slot(account: &Account, users: &crate::context::users::Users) -> bool {
     let (user, mut commands) = (account.user(), wire::args::ArgsQueue::default());
     commands.push([&b"CONFIG"[..], b"SET", b"maxclients", b"1"]);
     commands.push([&b"CLIENT"[..], b"KILL", b"ID", b"1"]);

@@ -7,8 +7,8 @@
 //! A [`User`] is a set of rules. A connection is logged in to an [`Account`], whose rules can change at any time. For a
 //! user that may do everything, each command reads only one flag.
 //!
-//! Deliberately not here: reading and writing the ACL file, which the server does; what commands touch, which is in
-//! their rows (`engine/touches.rs`).
+//! Deliberately not here: the users themselves (`context/users`); reading and writing the ACL file, which the server does; what
+//! commands touch, which is in their rows (`context/touches.rs`).
 //!
 //! Invariants:
 //! - A command that is not allowed changes nothing, and its reply reveals nothing else.
@@ -18,45 +18,30 @@
 //!
 //! Source: behaviour of Redis 7.2 and Valkey 9.1, `acl.c`; rules for databases are Valkey's.
 
-mod amqp;
 pub mod catalog;
-mod categories;
-mod check;
-mod command_rules;
-mod deletions;
-pub(crate) mod edit;
-mod foreign;
+pub(crate) mod check;
 mod gate;
-mod log;
-mod policies;
 mod readable;
-mod rows;
-mod selector;
-mod text;
-mod user;
-mod users;
-mod vhosts;
-mod words;
+pub(crate) mod text;
 
-pub use amqp::{AMQP_RULE_PREFIX, AmqpGrants, Tag, TopicGrant, VhostGrant};
+pub use crate::catalog::amqp::{AMQP_RULE_PREFIX, AmqpGrants, Tag, TopicGrant, VhostGrant};
+pub use crate::catalog::deletions::{Cause, Deletions};
+pub use crate::catalog::policies::{
+    AttachedPolicies, GROUP_RULE_PREFIX, GROUP_USER_PREFIX, PolicyDocuments, ROOT_KEY_USER, S3_RULE_PREFIX,
+    is_policy_name,
+};
+pub use crate::context::categories::Categories;
+pub use crate::context::users::foreign::foreign_rules;
+pub use crate::context::users::log::{Entry, Log, Reason};
+pub use crate::context::users::user::{Defaults, NamedUser, RuleError, User};
+pub use crate::context::users::{Account, DeniedCounts, Users, users_generation};
+pub use crate::formats::vhosts::{TOPOLOGY_KEY, VHOST_PREFIX, pattern_in_vhost, split_vhost};
 pub use catalog::submit;
-pub use categories::Categories;
 pub use check::{ANY_BLOB_NAME, Denied, check};
-pub use deletions::{Cause, Deletions};
-pub use foreign::foreign_rules;
 pub(crate) use gate::{Context, is_permitted, log_in_by_config_set, note_login, permit_again};
 pub use gate::{
     check_login, has_reserved_slot, may_read_any_key, may_run, may_run_with_other_keys, note_policy_denial, permit,
     permit_inner, permit_keys, refusal_of,
 };
-pub use log::{Entry, Log, Reason};
-pub use policies::{
-    AttachedPolicies, GROUP_RULE_PREFIX, GROUP_USER_PREFIX, PolicyDocuments, ROOT_KEY_USER, S3_RULE_PREFIX,
-    is_policy_name,
-};
 pub use readable::ReadableKeys;
-pub use rows::{ACL, reply_saved};
 pub use text::{parse_users, parse_users_for_log, print_users};
-pub use user::{Defaults, NamedUser, RuleError, User};
-pub use users::{Account, DeniedCounts, Users, users_generation};
-pub use vhosts::{TOPOLOGY_KEY, VHOST_PREFIX, pattern_in_vhost, split_vhost};

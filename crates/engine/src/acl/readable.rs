@@ -3,11 +3,11 @@
 //! Deliberately not used by SCAN, KEYS and RANDOMKEY, which show all names, as in Redis.
 
 use super::check::check_selector;
-use super::vhosts::pattern_matches;
-use crate::call::Call;
-use crate::resolve::resolve_internal;
-use crate::session::Session;
-use crate::table::Resolved;
+use crate::context::call::Call;
+use crate::context::resolve::resolve_internal;
+use crate::context::session::Session;
+use crate::context::table::Resolved;
+use crate::formats::vhosts::pattern_matches;
 use base::DbId;
 use base::glob::{Case, glob_matches};
 use wire::args::Args;

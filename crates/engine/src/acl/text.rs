@@ -7,9 +7,8 @@
 //! Deliberately not here: reading and writing files. The format is Redis's, without comments, so that its files can be
 //! read.
 
-use super::user::{ChangeError, Defaults, User};
-use crate::acl::user::NamedUser;
-use crate::acl::words::words_of;
+use crate::context::users::user::{ChangeError, Defaults, NamedUser, User};
+use crate::context::users::words::words_of;
 use std::collections::HashSet;
 
 /// Whether this is a valid user name.
@@ -100,7 +99,7 @@ pub fn print_users<'u>(users: impl Iterator<Item = (&'u [u8], &'u User)>) -> Vec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::words::join_parentheses;
+    use crate::context::users::words::join_parentheses;
     use crate::few_rows::table;
 
     fn none() -> Defaults {

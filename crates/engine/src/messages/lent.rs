@@ -51,7 +51,7 @@ impl SubscriptionSet {
         self.contains(kind, name).into()
     }
 
-    pub(super) fn receiver_count(&self, kind: ChannelKind, channel: &[u8]) -> usize {
+    pub(crate) fn receiver_count(&self, kind: ChannelKind, channel: &[u8]) -> usize {
         let patterns = self.0[ChannelKind::Pattern as usize].iter().filter(|_| kind == ChannelKind::Channel);
         self.count_of(kind, channel) + patterns.filter(|glob| glob_matches(glob, channel, Case::Sensitive)).count()
     }
@@ -88,12 +88,12 @@ pub struct LentSubscriptions {
 
 impl LentSubscriptions {
     /// Corrects the number of times that a message on `channel` would be delivered.
-    pub(super) fn receiver_count(&self, kind: ChannelKind, channel: &[u8], count: usize) -> usize {
+    pub(crate) fn receiver_count(&self, kind: ChannelKind, channel: &[u8], count: usize) -> usize {
         count.saturating_sub(self.counted.receiver_count(kind, channel)) + self.current.receiver_count(kind, channel)
     }
 
     /// Corrects the number of connections that have subscribed to a name.
-    pub(super) fn subscribers_of(&self, kind: ChannelKind, name: &[u8], count: usize) -> usize {
+    pub(crate) fn subscribers_of(&self, kind: ChannelKind, name: &[u8], count: usize) -> usize {
         count.saturating_sub(self.counted.count_of(kind, name)) + self.current.count_of(kind, name)
     }
 

@@ -154,7 +154,7 @@ impl RemoteSubscriptions {
         self.0.read().contains_key(&node)
     }
 
-    pub(super) fn has_nodes(&self) -> bool {
+    pub(crate) fn has_nodes(&self) -> bool {
         !self.0.read().is_empty()
     }
 
@@ -164,17 +164,17 @@ impl RemoteSubscriptions {
     }
 
     /// Whether there may be subscribers that are not counted.
-    pub(super) fn has_uncounted(&self) -> bool {
+    pub(crate) fn has_uncounted(&self) -> bool {
         self.0.read().values().any(|known| !known.is_current())
     }
 
     /// How many times the other nodes would deliver a message on `channel`.
-    pub(super) fn receiver_count(&self, kind: ChannelKind, channel: &[u8]) -> usize {
+    pub(crate) fn receiver_count(&self, kind: ChannelKind, channel: &[u8]) -> usize {
         self.0.read().values().filter(|known| known.is_counted()).map(|known| known.receiver_count(kind, channel)).sum()
     }
 
     /// How many connections of the other nodes have subscribed to a name.
-    pub(super) fn subscribers_of(&self, kind: ChannelKind, name: &[u8]) -> usize {
+    pub(crate) fn subscribers_of(&self, kind: ChannelKind, name: &[u8]) -> usize {
         self.0
             .read()
             .values()
@@ -185,7 +185,7 @@ impl RemoteSubscriptions {
     }
 
     /// Adds the subscribed names that `names` lacks. With `glob`, only those that match it.
-    pub(super) fn add_names(&self, kind: ChannelKind, glob: Option<&[u8]>, names: &mut Vec<Arc<[u8]>>) {
+    pub(crate) fn add_names(&self, kind: ChannelKind, glob: Option<&[u8]>, names: &mut Vec<Arc<[u8]>>) {
         let (nodes, own_count) = (self.0.read(), names.len());
         let all = nodes.values().filter(|known| known.is_counted()).flat_map(|known| known.names[kind as usize].keys());
         names.extend(all.filter(|name| glob.is_none_or(|glob| glob_matches(glob, name, Case::Sensitive))).cloned());

@@ -19,23 +19,23 @@
 //! to the journal. A script ends at its next command once another node leads the cluster.
 
 use crate::acl::{self, Context};
-use crate::attributes::{Flags, Scope};
-use crate::call::{Await, Call, Flow};
-use crate::engine::{Engine, Scratch};
-use crate::error::Error;
-use crate::locking::{busy, partitions};
-use crate::mode::Mode;
-use crate::observer::Origin;
-use crate::resolve::resolve;
+use crate::context::call::{Await, Call, Flow};
+use crate::context::engine::{Engine, Scratch};
+use crate::context::observer::Origin;
+use crate::context::resolve::resolve;
+use crate::context::session::Session;
+use crate::context::spec::Spec;
+use crate::context::table::Resolved;
 use crate::run::Moment;
+use crate::runner::locking::{busy, partitions};
 use crate::runner::{Runner, Work};
-use crate::scripts::cache::Scripts;
-use crate::scripts::debugging::{DebugMode, Debugging};
-use crate::scripts::locks::Locks;
+use crate::script_cache::Scripts;
+use crate::script_cache::debugging::{DebugMode, Debugging};
+use crate::script_cache::locks::Locks;
 use crate::scripts::run::{NO_SCRIPT, key_count, lua_options, may_begin, outcome_of, resolve_within, script_header};
-use crate::session::Session;
-use crate::spec::Spec;
-use crate::table::Resolved;
+use crate::types::attributes::{Flags, Scope};
+use crate::types::error::Error;
+use crate::types::mode::Mode;
 use base::{DB_COUNT, DbId, PartitionId};
 use journal::Position;
 use keyspace::index::hashed::KeyCursor;

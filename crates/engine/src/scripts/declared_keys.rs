@@ -3,11 +3,11 @@
 //! `script` lists the calls in a script's code; this file compares them with the command table. The answer is no whenever
 //! there is doubt. See docs/adr/0012-scripts-and-their-locks.md.
 
-use crate::attributes::{Keys, Scope};
-use crate::table::Table;
+use crate::context::table::Table;
+use crate::types::attributes::{Keys, Scope};
 use script::{CallSite, Operand};
 
-pub use crate::scripts::locks::Locks;
+pub use crate::script_cache::locks::Locks;
 
 impl Locks {
     /// The locks for a script with these calls. `calls` is `None` if they could not be determined.

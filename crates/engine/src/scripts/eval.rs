@@ -2,16 +2,16 @@
 //!
 //! Deliberately not here: running scripts (`run.rs`), the script cache (`cache.rs`), functions (`functions.rs`).
 
-use crate::attributes::{Arity, Flags, Group, Keys, Scope};
-use crate::call::{Call, Flow};
-use crate::error::Error;
-use crate::help::{HELP, help};
-use crate::host::Host;
-use crate::modules::put_modules;
-use crate::route::{Dispatch, Merge, Route, State};
-use crate::scripts::debugging::DebugMode;
+use crate::context::call::{Call, Flow};
+use crate::context::help::{HELP, help};
+use crate::context::host::Host;
+use crate::context::modules::put_modules;
+use crate::context::spec::{ADMIN, ROW, Spec};
+use crate::script_cache::debugging::DebugMode;
 use crate::scripts::run::{eval, register};
-use crate::spec::{ADMIN, ROW, Spec};
+use crate::types::attributes::{Arity, Flags, Group, Keys, Scope};
+use crate::types::error::Error;
+use crate::types::route::{Dispatch, Merge, Route, State};
 use script::{Digest, sha1_hex};
 
 /// The leader of each shard has a script cache of its own.

@@ -9,16 +9,16 @@
 //! Unlike in Redis, each thread runs a library's code for itself. So each thread has its own copy of variables that a
 //! library keeps outside of its functions.
 
-use crate::attributes::{Arity, Flags, Group, Keys, Scope};
-use crate::call::{Call, Flow};
-use crate::error::{Error, refuse};
-use crate::help::{HELP, help};
-use crate::route::{Data, Dispatch, Merge, Route};
+use crate::context::call::{Call, Flow};
+use crate::context::help::{HELP, help};
+use crate::context::spec::{ROW, Spec};
+use crate::script_cache::library_set::{Libraries, Library, LibrarySet};
 use crate::scripts::eval::RUNS_SCRIPT;
 use crate::scripts::libraries::{make, name_of};
-use crate::scripts::library_set::{Libraries, Library, LibrarySet};
 use crate::scripts::run::fcall;
-use crate::spec::{ROW, Spec};
+use crate::types::attributes::{Arity, Flags, Group, Keys, Scope};
+use crate::types::error::{Error, refuse};
+use crate::types::route::{Data, Dispatch, Merge, Route};
 use base::glob::{Case, glob_matches};
 use keyspace::LIBRARY_PARTITION;
 use std::ops::ControlFlow;

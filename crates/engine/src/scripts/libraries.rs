@@ -13,12 +13,12 @@
 //!
 //! Invariant: the library set has all stored libraries, except those that this release can no longer load.
 
-use crate::error::{Error, refuse};
-use crate::host::Host;
-use crate::scripts::cache::next_stamp;
-use crate::scripts::library_set::{Function, Library};
-use crate::scripts::locks::Locks;
+use crate::context::host::Host;
+use crate::script_cache::library_set::{Function, Library};
+use crate::script_cache::locks::Locks;
+use crate::script_cache::next_stamp;
 use crate::scripts::run::load_library;
+use crate::types::error::{Error, refuse};
 use journal::Journal;
 use keyspace::Keyspace;
 use keyspace::tx::library;
@@ -26,7 +26,7 @@ use script::{LibraryFunction, library_header};
 use std::sync::Arc;
 use values::error::ReadError;
 
-pub use crate::scripts::library_set::LibrarySet;
+pub use crate::script_cache::library_set::LibrarySet;
 
 /// The name in the first line of a library's code.
 ///
@@ -88,7 +88,7 @@ pub fn open(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scripts::library_set::Libraries;
+    use crate::script_cache::library_set::Libraries;
     use journal::Position;
     use keyspace::LIBRARY_PARTITION;
     use script::ScriptFlags;

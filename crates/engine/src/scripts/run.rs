@@ -12,24 +12,24 @@
 //! script cache (`cache.rs`).
 
 use crate::acl::{self, Context};
-use crate::attributes::{Flags, Scope};
-use crate::call::{Call, Flow};
-use crate::engine::Engine;
-use crate::error::{Error, Limit, refuse};
-use crate::host::Host;
-use crate::locking::PartitionIds;
-use crate::mode::Mode;
-use crate::nested::is_remembered;
-use crate::observer::Origin;
-use crate::resolve::resolve;
-use crate::scripts::cache::{About, Running, Script, Scripts};
+use crate::context::call::{Call, Flow};
+use crate::context::engine::Engine;
+use crate::context::host::Host;
+use crate::context::observer::Origin;
+use crate::context::resolve::resolve;
+use crate::context::session::Session;
+use crate::context::spec::Spec;
+use crate::context::state::CommandState;
+use crate::context::table::{Resolved, Table};
+use crate::runner::locking::PartitionIds;
+use crate::runner::nested::is_remembered;
+use crate::script_cache::located::Located;
+use crate::script_cache::locks::Locks;
+use crate::script_cache::{About, Running, Script, Scripts};
 use crate::scripts::debug;
-use crate::scripts::located::Located;
-use crate::scripts::locks::Locks;
-use crate::session::Session;
-use crate::spec::Spec;
-use crate::state::CommandState;
-use crate::table::{Resolved, Table};
+use crate::types::attributes::{Flags, Scope};
+use crate::types::error::{Error, Limit, refuse};
+use crate::types::mode::Mode;
 use base::PartitionId;
 use base::number::parse_i64;
 use journal::Position;
@@ -194,7 +194,7 @@ fn take_lua(host: &dyn Host, kind: Kind) -> OfThread {
 /// The options of a new Lua state.
 pub(crate) fn lua_options(host: &dyn Host, kind: Kind) -> Options {
     let insecure = host.setting("lua-enable-insecure-api").is_some_and(|value| value == "yes");
-    Options { kind, insecure, version: crate::version::redis_version(host), seed: host.random() }
+    Options { kind, insecure, version: crate::context::version::redis_version(host), seed: host.random() }
 }
 
 fn give_back(mut of_thread: OfThread) {
@@ -219,7 +219,7 @@ pub(crate) fn script_header(body: &[u8]) -> Result<Header, Error> {
 pub(crate) fn register(host: &dyn Host, sha: &Digest, body: &[u8], is_loaded: bool) -> Result<Arc<Script>, Error> {
     let header = script_header(body)?;
     if budget::Part::Scripts.bytes_max() < body.len() {
-        return Err(Error::at(Limit::Memory, crate::scripts::cache::CACHE_FULL));
+        return Err(Error::at(Limit::Memory, crate::script_cache::CACHE_FULL));
     }
     let mut of_thread = take_lua(host, Kind::Script);
     let compiled = of_thread.lua.compile(sha, body);
@@ -449,10 +449,10 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
     let outcome = call.abort_cause().map_or_else(|| judge(call, ended, (kind, has_written), reply), Err);
     let outcome = outcome.and_then(|()| {
         if !is_complete {
-            return Err(crate::error::EXHAUSTED);
+            return Err(crate::types::error::EXHAUSTED);
         }
         call.reply.script_result(reply, is_draft);
-        if call.reply.is_refused() { Err(crate::error::NO_MEMORY) } else { Ok(()) }
+        if call.reply.is_refused() { Err(crate::types::error::NO_MEMORY) } else { Ok(()) }
     });
     if let (Err(_), Some(start)) = (&outcome, &start) {
         call.roll_back(start);

@@ -13,7 +13,7 @@ use clients::distribution::percentile_ns;
 use clients::rates::Flow;
 use clients::statistics::{Counter, Totals};
 use engine::cluster::{ClusterView, MemberView};
-use engine::connection::hello::{SERVER_NAME, VERSION, redis_version};
+use engine::handlers::hello::{SERVER_NAME, VERSION, redis_version};
 use engine::host::{Host, Memory, PauseMode};
 use engine::messages::channels::ChannelKind;
 use engine::modules::{MODULE_VERSION, MODULES};
