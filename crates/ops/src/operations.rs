@@ -10,7 +10,7 @@ use keyspace::Tx;
 use net::future::BoxFuture;
 use service::Server;
 use service::hooks::{LinkInfo, Operations, RdbFile};
-use service::stats::job::RecoveryTimes;
+use service::server::job_status::RecoveryTimes;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;

@@ -5,24 +5,20 @@
 //! | `blob_io/upload.rs` | writes an upload to files |
 //! | `blob_io/offer.rs` | makes these files available to the command that names them |
 //! | `blob_io/download.rs` | reads files for a download |
-//! | `blob_io/blob_info.rs` | the reply of BLOB OPEN |
-//! | `blob_io/remote.rs` | what the other members do for this one |
-//! | `blob_io/direct.rs`, `volume.rs` | lets the member that stores a blob send it |
+//! | `blob_io/direct.rs` | lets the member that stores a blob send it |
 //! | `blob_io/watch.rs` | reports transfers that fail or hang |
 //!
 //! On a member that does not lead, the leader protects the files with leases (`cluster::blobs::lease`).
 //!
 //! Deliberately not here: names and permissions, which commands check (`commands::blobs`).
 
-pub mod blob_info;
 pub mod direct;
 pub mod download;
 pub mod offer;
-pub mod remote;
 pub mod upload;
-pub mod volume;
 mod watch;
 
+pub use crate::server::blobs::{blob_info, remote, volume};
 pub use blobs::{Md5, ReadError, Unnamed};
 
 use self::download::BlobReader;

@@ -29,9 +29,9 @@
 //! | `executor/stop.rs` | ends the commands that wait when the node stops |
 //! | `executor/fetch.rs` | decides how a command gets its spilled values |
 //! | `executor/staging.rs` | writes the large bodies of BLOB PUT to files |
-//! | `executor/transfer.rs` | MIGRATE and SYNC |
+//! | `executor/transfer.rs`, `migrate/` | MIGRATE and SYNC |
 //! | `executor/level.rs` | consistency levels |
-//! | `executor/first_node.rs` | commands about a node, on a forwarded connection |
+//! | `executor/first_node.rs`, `first_node_call.rs` | commands about a node, on a forwarded connection |
 //! | `executor/route.rs` | sends commands to other shards |
 //! | `executor/callee.rs` | runs the commands that arrive there |
 //! | `executor/participant.rs`, `scratch.rs` | the steps of transactions over several shards that arrive there |
@@ -51,7 +51,9 @@ mod commit;
 mod error;
 mod fetch;
 mod first_node;
+pub mod first_node_call;
 mod level;
+pub mod migrate;
 mod mode;
 mod observe;
 mod participant;
@@ -203,7 +205,7 @@ impl Executor {
     pub(crate) fn note_peer(
         &mut self,
         port: config::Port,
-        forwarded: Option<&crate::forwarding::client::ForwardedClient>,
+        forwarded: Option<&crate::server::forwarded_client::ForwardedClient>,
     ) {
         if let Some(forwarded) = forwarded {
             forwarded.describe_peer(&mut self.session);

@@ -1,12 +1,4 @@
 //! Lets another node serve a client's connection. `cluster::forwarding` describes how.
-//!
-//! | file | contents |
-//! |---|---|
-//! | `forwarding/client.rs` | the state of a client, as nodes send it |
-//! | `forwarding/call.rs` | a command for the client's first node, and its answer |
-
-pub mod call;
-pub mod client;
 
 use crate::executor::{Executor, NO_LEADER};
 use crate::hooks::ReachError;

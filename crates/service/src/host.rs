@@ -4,8 +4,8 @@
 
 use crate::Server;
 use crate::hooks::{Hooks, InvitationError};
+use crate::server::node_counts::NodeCounts;
 use crate::stats::info;
-use crate::stats::node_counts::NodeCounts;
 use crate::users;
 use base::{DbId, TimeMs};
 use clients::distribution::cumulative_us;

@@ -24,28 +24,22 @@ pub mod catalog;
 pub mod deleted_users;
 pub mod executor;
 pub mod forwarding;
-pub mod hooks;
 pub mod host;
 pub mod listener;
 pub mod live_settings;
 pub mod memory;
-pub mod migrate;
-mod process;
-pub mod protocol;
-pub mod readiness;
+pub mod proxied_session;
 mod resp;
 pub mod role;
-mod scripts;
-mod server;
-pub mod shards;
+pub mod server;
 pub mod signals;
 pub mod socket;
 pub mod stats;
 pub mod unix_socket;
 pub mod users;
 
-pub use self::process::Process;
-pub use self::server::Server;
+pub use self::server::process::Process;
+pub use self::server::{Server, hooks, protocol, readiness, shards};
 
 #[cfg(test)]
 commands::install_table_at_start!();

@@ -2,18 +2,38 @@
 //!
 //! A single node has one server. Clients connect to the server of shard 0, which routes their commands to the others.
 //!
-//! Deliberately not here: what exists once in a process (`process.rs`).
+//! | file | contents |
+//! |---|---|
+//! | `server/process.rs` | what exists once in a process |
+//! | `server/shards/` | the shard map, and what a leader keeps for the calls of other nodes |
+//! | `server/hooks.rs`, `blobs/` | what this crate needs from `cluster` and `ops` |
+//! | `server/protocol.rs` | what it needs from a protocol |
+//! | `server/forwarded_client.rs` | the state of a client, as nodes send it |
+//! | `server/readiness.rs` | whether commands can be served |
+//! | `server/scripts.rs`, `job_status.rs`, `node_counts.rs` | fields of a server |
+//!
+//! Deliberately not here: running commands (`executor.rs`).
 
-use crate::blob_io::remote::RemoteBlobs;
-use crate::hooks::{ClusterAdmin, Hooks, Operations, Router};
-use crate::process::Process;
-use crate::protocol::Protocol;
-use crate::scripts;
-use crate::shards::Shards;
-use crate::shards::tickets::Tickets;
-use crate::shards::transactions::Transactions;
-use crate::stats::job::JobStatus;
-use crate::stats::node_counts::NodeCounts;
+pub mod blobs;
+pub mod forwarded_client;
+pub mod hooks;
+pub mod job_status;
+pub(crate) mod node_counts;
+pub(crate) mod process;
+pub mod protocol;
+pub mod readiness;
+mod scripts;
+pub mod shards;
+
+use self::blobs::remote::RemoteBlobs;
+use self::hooks::{ClusterAdmin, Hooks, Operations, Router};
+use self::job_status::JobStatus;
+use self::node_counts::NodeCounts;
+use self::process::Process;
+use self::protocol::Protocol;
+use self::shards::Shards;
+use self::shards::tickets::Tickets;
+use self::shards::transactions::Transactions;
 use base::TimeMs;
 use clients::ClientRegistry;
 use clients::statistics::Statistics;

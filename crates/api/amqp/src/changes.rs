@@ -11,7 +11,7 @@ use crate::rows::{self, Row, StoredQueue};
 use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Target};
 use crate::vhosts::Metadata;
 use service::executor::{CallError, CommitToken, ErrorCode, ErrorReply, Executor, OrEnded};
-use service::shards::sessions::{Ticket, write_with_result};
+use service::proxied_session::{Ticket, write_with_result};
 use service::socket::End;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

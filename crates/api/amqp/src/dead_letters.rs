@@ -18,7 +18,7 @@ use crate::refusal::logged;
 use crate::topology::{Name, Queue};
 use crate::version::RabbitmqVersion;
 use service::executor::{BoxFuture, CallError, ErrorCode, Executor};
-use service::shards::sessions::{Ticket, write_with_receipt};
+use service::proxied_session::{Ticket, write_with_receipt};
 use service::socket::End;
 use std::cmp::Reverse;
 use std::sync::Arc;

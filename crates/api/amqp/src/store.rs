@@ -19,7 +19,7 @@ use crate::publish::Destination;
 use crate::vhosts::KeptQueues;
 use config::SettingId;
 use service::executor::{CallError, ErrorCode, Executor};
-use service::shards::sessions::{Ticket, write_with_receipt};
+use service::proxied_session::{Ticket, write_with_receipt};
 use std::sync::Arc;
 
 /// Other clients can fill and drain the queues between two attempts. The attempt with this number skips whichever is full.

@@ -28,8 +28,8 @@ use node::manifest::Features;
 use service::Server;
 use service::catalog::{Caller, CatalogError};
 use service::executor::ErrorReply;
-use service::forwarding::client::ForwardedClient;
 use service::hooks::{Changed, ClusterAdmin, ClusterReport, InvitationError};
+use service::server::forwarded_client::ForwardedClient;
 use std::sync::Arc;
 use wire::reply::{Protocol, Reply};
 

@@ -12,7 +12,7 @@ use node::cluster::Cluster;
 use replication::MemberId;
 use service::Server;
 use service::executor::NO_LEADER;
-use service::forwarding::client::ForwardedClient;
+use service::server::forwarded_client::ForwardedClient;
 use std::fmt;
 use std::io;
 use std::time::Duration;

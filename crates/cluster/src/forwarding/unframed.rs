@@ -6,7 +6,7 @@
 use super::SILENCE_MAX;
 use clients::Client;
 use net::stream::Stream;
-use service::forwarding::client::ClientProtocol;
+use service::server::forwarded_client::ClientProtocol;
 use service::socket::{Socket, has_left_in_freeze};
 use std::future::poll_fn;
 use std::io;

@@ -4,7 +4,7 @@ use datadir::backup::origin::Origin;
 use datadir::backup::s3::retry::Observer;
 use parking_lot::Mutex;
 use service::Server;
-use service::stats::job::{JobStatus, RecoveryTimes};
+use service::server::job_status::{JobStatus, RecoveryTimes};
 use std::sync::Arc;
 
 /// Begins the error of an attempt that has not ended yet.

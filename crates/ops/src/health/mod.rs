@@ -45,7 +45,7 @@ use crate::backup::status::Status;
 use engine::health::{Finding, QueueFilter};
 use parking_lot::Mutex;
 use service::Server;
-use service::stats::job::RecoveryTimes;
+use service::server::job_status::RecoveryTimes;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 

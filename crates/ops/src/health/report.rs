@@ -16,7 +16,7 @@ use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
 use engine::health::{BlobName, Finding};
 use service::allowance::Allowances;
-use service::stats::job::RecoveryTimes;
+use service::server::job_status::RecoveryTimes;
 
 /// A problem other than that of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

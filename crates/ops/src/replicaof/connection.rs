@@ -11,7 +11,7 @@ use config::SettingId;
 use config::redact::without_arguments;
 use datadir::replicaof::StreamPosition;
 use net::address::joined;
-use service::migrate::slots::ensure_all_slots;
+use service::executor::migrate::slots::ensure_all_slots;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};

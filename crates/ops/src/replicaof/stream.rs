@@ -25,7 +25,7 @@ use engine::run::Scratch;
 use journal::Position;
 use keyspace::CATALOG_PARTITION;
 use node::manifest::Features;
-use service::migrate::translate::translated;
+use service::executor::migrate::translate::translated;
 use std::convert::Infallible;
 use std::ops::Range;
 use std::time::Instant;

@@ -13,8 +13,8 @@
 use super::calls::ranges_of;
 use super::waits::NoSocket;
 use super::{Executor, Mode, OrEnded, Origin, Transport};
-use crate::forwarding::call::{Answer, Call};
-use crate::forwarding::client::ForwardedClient;
+use crate::executor::first_node_call::{Answer, Call};
+use crate::server::forwarded_client::ForwardedClient;
 use crate::socket::End;
 use engine::placement::Placement;
 use engine::route::State;

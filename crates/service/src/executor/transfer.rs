@@ -2,8 +2,8 @@
 //!
 //! Deliberately not here: the work itself (`migrate`, `ops::snapshot`).
 
+use super::migrate;
 use super::{Executor, Transport};
-use crate::migrate;
 use crate::socket::End;
 use config::redact::UserData;
 use engine::migration::Migration;

@@ -8,8 +8,8 @@
 use super::{DuringPause, Executor, Origin};
 use crate::Server;
 use crate::catalog::Caller;
-use crate::forwarding::client::ForwardedClient;
 use crate::hooks::{Changed, ClusterReport};
+use crate::server::forwarded_client::ForwardedClient;
 use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::{End, Socket};
 use engine::acl::catalog::Edit;

@@ -2,5 +2,3 @@
 
 pub mod history;
 pub mod info;
-pub mod job;
-pub mod node_counts;

@@ -35,7 +35,7 @@ use keyspace::index::access::Frequency;
 use keyspace::{AccessClock, Begin, Kind, STRING_BYTES_MAX, Stop, Tx};
 use node::Node;
 use rdb::{Extras, Key, Object, Part, Value};
-use service::migrate::translate::translated;
+use service::executor::migrate::translate::translated;
 use service::{Process, Server};
 use std::cell::RefCell;
 use std::collections::BTreeMap;

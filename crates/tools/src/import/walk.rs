@@ -15,7 +15,7 @@ use commands::groups::table;
 use config::text_file;
 use engine::run::resolve;
 use rdb::{FileError, FileReader, Item, Key};
-use service::migrate::translate::translated;
+use service::executor::migrate::translate::translated;
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use wire::args::Args;

@@ -18,7 +18,7 @@ use crate::doctor::to_json;
 use crate::remote::{Connection, Failure};
 use config::exit::Exit;
 use config::{Loaded, Settings};
-use service::migrate::slots::ensure_all_slots;
+use service::executor::migrate::slots::ensure_all_slots;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::Write;
 use std::time::{Duration, Instant};

@@ -20,7 +20,7 @@ use crate::version::RabbitmqVersion;
 use parking_lot::Mutex;
 use service::executor::{CallError, Executor};
 use service::protocol::LeaderEpoch;
-use service::shards::sessions::await_epoch_end;
+use service::proxied_session::await_epoch_end;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

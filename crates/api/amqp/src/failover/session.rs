@@ -17,7 +17,7 @@ use crate::refusal::{MethodError, Refusal};
 use engine::receipts::CallId;
 use service::executor::CallError;
 use service::protocol::Relayed;
-use service::shards::sessions::{Ticket, await_epoch_end, write_with_receipt};
+use service::proxied_session::{Ticket, await_epoch_end, write_with_receipt};
 use service::socket::End;
 use std::sync::Arc;
 use std::time::Instant;

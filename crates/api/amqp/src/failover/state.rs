@@ -26,7 +26,7 @@ use crate::topology::{Name, Route, Routed, Topology};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use clients::failures::Failure;
-use service::shards::sessions::{ResolveError, Ticket};
+use service::proxied_session::{ResolveError, Ticket};
 use service::socket::End;
 use std::sync::Arc;
 use std::time::Instant;

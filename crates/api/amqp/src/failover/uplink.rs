@@ -7,7 +7,7 @@ use crate::broker::ReplyOrigin;
 use crate::topology::Name;
 use clients::Client;
 use service::executor::Transport;
-use service::shards::sessions::Ticket;
+use service::proxied_session::Ticket;
 use service::socket::End;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;

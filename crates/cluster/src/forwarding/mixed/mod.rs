@@ -18,7 +18,7 @@ use net::handshake::Credentials;
 use net::stream::Stream;
 use node::cluster::Cluster;
 use replication::MemberId;
-use service::forwarding::client::ClientProtocol;
+use service::server::forwarded_client::ClientProtocol;
 use std::io;
 
 /// Opens the link of a client to the leader, and sends the client's state.

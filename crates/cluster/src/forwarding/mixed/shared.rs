@@ -11,7 +11,7 @@ use net::stream::Stream;
 use node::cluster::Cluster;
 use replication::MemberId;
 use service::Server;
-use service::forwarding::client::ForwardedClient;
+use service::server::forwarded_client::ForwardedClient;
 use std::io;
 use std::sync::Arc;
 

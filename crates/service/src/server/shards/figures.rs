@@ -2,7 +2,7 @@
 
 use super::Shards;
 use crate::Server;
-use crate::stats::job::JobStatus;
+use crate::server::job_status::JobStatus;
 use base::{TimeMs, Version};
 use engine::ScriptStats;
 use node::Node;

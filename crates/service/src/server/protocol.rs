@@ -6,8 +6,8 @@
 
 use crate::Server;
 use crate::executor::{ErrorReply, Executor};
-use crate::forwarding::client::ForwardedClient;
 use crate::resp;
+use crate::server::forwarded_client::ForwardedClient;
 use crate::socket::Socket;
 use base::DbId;
 use clients::Client;

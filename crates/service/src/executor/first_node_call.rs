@@ -6,7 +6,7 @@
 //! ```
 //! Each part is `bytes:u32 content`. `closes` is empty unless the connection ends after the reply.
 
-use super::client::ForwardedClient;
+use crate::server::forwarded_client::ForwardedClient;
 use net::link::{invalid, put_part};
 use std::io;
 

@@ -10,7 +10,6 @@
 //! | `meter.rs` | counts their requests towards the quotas of users |
 //! | `receipts.rs` | finds out what a call has done whose answer was lost |
 //! | `tickets.rs` | the state for that |
-//! | `sessions.rs` | logins and receipts for the sessions of relayed connections |
 //! | `transactions.rs` | the state of transactions over several shards |
 //!
 //! Deliberately not here: leaders, splits and moves (`cluster::shards`). [`Router`](crate::hooks::Router) reaches them.
@@ -22,7 +21,6 @@ mod leader_settings;
 pub mod meter;
 mod receipts;
 pub mod remote_clients;
-pub mod sessions;
 pub mod tickets;
 pub(crate) mod transactions;
 
