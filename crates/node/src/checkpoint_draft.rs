@@ -6,9 +6,9 @@
 //! ```
 //! Deliberately not here: when a checkpoint is written, and its installation (`checkpointer.rs`).
 
-use crate::checkpointer::CheckpointError;
 use crate::node::Node;
 use crate::open::{draft_path, live_segments};
+use crate::state::checkpoints::CheckpointError;
 use base::PartitionId;
 use env::{Clock, File};
 use keyspace::checkpoint::{BlockWriter, Header};

@@ -19,22 +19,20 @@ use crate::journal_scrub::JournalScrubber;
 use crate::key_files::KeyFileKeeper;
 use crate::manifest::Features;
 use crate::node::Node;
-use crate::open::{CHECKPOINT_DIR, Installed, checkpoint_path, draft_path, live_segments};
+use crate::open::{CHECKPOINT_DIR, checkpoint_path, draft_path, live_segments};
 use crate::pool::Next;
+use crate::state::checkpoints::{NONE_NS, QUIET_TAIL_BYTES, State};
 use base::{TimeMs, Version};
 use env::{Clock, WriteFault};
 use journal::{Position, SegmentId};
 use keyspace::checkpoint::Header;
-use keyspace::database::PieceLimits;
-use keyspace::key_file::{HeldFile, OnDamage};
-use keyspace::partition::FILED_BYTES_MIN;
+use keyspace::key_file::OnDamage;
 use keyspace::replay::RESTART_GAP;
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+pub use crate::state::checkpoints::CheckpointError;
 
 /// How often the housekeeper checks whether there is work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,47 +51,10 @@ const RECLAIM_FACTOR: u32 = 10;
 /// `QUIET_TAIL_BYTES` then justifies one, because it makes the next start faster. If the last cycle wrote much, the
 /// tail must be proportionally larger.
 const QUIET_POLLS: u32 = 10;
-const QUIET_TAIL_BYTES: u64 = 4 << 20;
 const QUIET_WRITTEN_DIVISOR: u64 = 16;
 
 /// Under load, a cycle starts when merges have replaced this part of the key files.
 const REPLACED_DIVISOR: u64 = 4;
-
-/// The state of the checkpoints on disk, and when the next cycle is due.
-pub(crate) struct Checkpoints {
-    state: Mutex<State>,
-    /// The size of the tail at which the next cycle starts: normally, and while the node is idle.
-    tail_bytes_due: AtomicU64,
-    tail_bytes_due_quiet: AtomicU64,
-    tail_bytes_min: u64,
-    pub(crate) pieces: PieceLimits,
-    /// See [`Node::set_filed_bytes_min`].
-    filed_bytes_min: AtomicUsize,
-    /// The key files of each partition's installed checkpoint. They change only under `Node::files_lock`.
-    pub(crate) key_files: Mutex<Vec<Vec<Arc<HeldFile>>>>,
-    finished: AtomicI64,
-    /// When the running cycle began, and how long the last one took; or [`NONE_NS`].
-    begun_ns: AtomicU64,
-    took_ns: AtomicU64,
-}
-
-/// Means that there is no such cycle.
-const NONE_NS: u64 = u64::MAX;
-
-struct State {
-    headers: Vec<Option<Header>>,
-    /// Segments that each partition's checkpoint may point into.
-    pinned: Vec<Vec<u32>>,
-    /// The end of the journal when the last cycle began.
-    tail: Position,
-}
-
-impl State {
-    fn opened(headers: Vec<Option<Header>>, pinned: Vec<Vec<u32>>, tail: Position) -> State {
-        let started = headers.iter().map(|header| header.map_or(Position::ZERO, |header| header.start)).min();
-        State { headers, pinned, tail: started.unwrap_or(tail) }
-    }
-}
 
 /// The size of a cycle's work.
 #[derive(Clone, Copy, Default)]
@@ -114,120 +75,6 @@ impl Written {
     /// As [`Written::tail_bytes_due`], when there are no writes.
     fn tail_bytes_due_quiet(self) -> u64 {
         self.home_bytes + QUIET_TAIL_BYTES.max((self.file_bytes + self.home_bytes) / QUIET_WRITTEN_DIVISOR)
-    }
-}
-
-/// Why a checkpoint could not be written. The previous checkpoints stay valid.
-#[derive(Debug)]
-pub enum CheckpointError {
-    /// A system call failed.
-    Io(std::io::Error),
-    /// The journal returned an error.
-    Journal(journal::Error),
-    /// The node is stopping.
-    Stopping,
-    /// The live state was reloaded meanwhile, or the cluster has not committed the checkpoint's contents.
-    Aborted,
-}
-
-impl fmt::Display for CheckpointError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CheckpointError::Io(error) => write!(f, "cannot write a checkpoint: {error}"),
-            CheckpointError::Journal(error) => error.fmt(f),
-            CheckpointError::Stopping => f.write_str("the node is stopping"),
-            CheckpointError::Aborted => f.write_str("the cluster has not committed what the checkpoint shows"),
-        }
-    }
-}
-
-impl std::error::Error for CheckpointError {}
-
-impl From<std::io::Error> for CheckpointError {
-    fn from(error: std::io::Error) -> Self {
-        CheckpointError::Io(error)
-    }
-}
-
-impl From<journal::Error> for CheckpointError {
-    fn from(error: journal::Error) -> Self {
-        CheckpointError::Journal(error)
-    }
-}
-
-impl Checkpoints {
-    pub(crate) fn new(
-        Installed { headers, pinned, key_files, entry_count }: Installed,
-        tail_bytes_min: u64,
-        pieces: PieceLimits,
-        tail: Position,
-        opened: TimeMs,
-    ) -> Self {
-        const ENTRY_BYTES_TYPICAL: u64 = 48;
-        Checkpoints {
-            state: Mutex::new(State::opened(headers, pinned, tail)),
-            tail_bytes_due: AtomicU64::new(tail_bytes_min.max(entry_count * ENTRY_BYTES_TYPICAL)),
-            tail_bytes_due_quiet: AtomicU64::new(QUIET_TAIL_BYTES),
-            tail_bytes_min,
-            pieces,
-            filed_bytes_min: AtomicUsize::new(FILED_BYTES_MIN),
-            key_files: Mutex::new(key_files),
-            finished: AtomicI64::new(opened.0),
-            begun_ns: AtomicU64::new(NONE_NS),
-            took_ns: AtomicU64::new(NONE_NS),
-        }
-    }
-
-    /// Records that the files were replaced with these.
-    pub(crate) fn replace(&self, installed: Installed, tail: Position) {
-        *self.state.lock() = State::opened(installed.headers, installed.pinned, tail);
-        *self.key_files.lock() = installed.key_files;
-    }
-}
-
-/// Counts the cycles, and records whether another is requested. One lock protects both, so that a caller knows which
-/// cycle serves its request.
-#[derive(Debug, Default)]
-pub(crate) struct Cycles {
-    wanted: bool,
-    begun: u64,
-    ended: u64,
-    /// The last cycle that was completed.
-    succeeded: u64,
-    /// The last cycle that ended with an error. An aborted cycle neither succeeds nor fails.
-    failed: u64,
-}
-
-impl Cycles {
-    /// Requests a cycle that starts after this call. Returns its number; the cycle is over when `ended` reaches that.
-    fn schedule(&mut self) -> u64 {
-        self.wanted = true;
-        self.begun + 1
-    }
-
-    fn is_running(&self) -> bool {
-        self.ended < self.begun
-    }
-
-    /// Whether a cycle has failed, and none was completed since.
-    fn failed(&self) -> bool {
-        self.succeeded < self.failed
-    }
-
-    fn begin(&mut self) {
-        assert!(!self.is_running(), "one cycle at a time");
-        self.begun += 1;
-        self.wanted = false;
-    }
-
-    fn end(&mut self, result: &Result<(), CheckpointError>) {
-        assert!(self.is_running(), "what ends has begun");
-        self.ended = self.begun;
-        match result {
-            Ok(()) => self.succeeded = self.ended,
-            Err(CheckpointError::Stopping | CheckpointError::Aborted) => {}
-            Err(CheckpointError::Io(_) | CheckpointError::Journal(_)) => self.failed = self.ended,
-        }
     }
 }
 
@@ -538,7 +385,7 @@ impl Node {
         self.keyspace.ids().zip(versions).for_each(|(id, version)| self.keyspace.lock(id).drop_transfers(version));
         if self.is_salvaged.swap(false, Ordering::AcqRel) {
             *self.key_store().on_damage.lock() = OnDamage::Refuse;
-            self.disk.remove(crate::inspect::SALVAGED_PATH)?;
+            self.disk.remove(crate::salvaged::SALVAGED_PATH)?;
         }
         let written = Written {
             file_bytes: drafts.iter().map(|draft| draft.root_bytes + draft.scanned_bytes).sum(),
@@ -661,6 +508,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::checkpoints::Cycles;
 
     const FAILURE: Result<(), CheckpointError> = Err(CheckpointError::Journal(journal::Error::Stopped));
 

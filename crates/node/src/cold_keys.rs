@@ -5,80 +5,15 @@
 //!
 //! Deliberately not here: which keys leave ([`keyspace::eviction`]), and the merges of the files (`key_files.rs`).
 
+use crate::key_eviction::{KEY_BYTES_TYPICAL, evict, evictable_bytes};
 use crate::memory::INTERVAL_MIN;
 use crate::node::Node;
 use env::Clock;
 use keyspace::eviction::Eviction;
 use std::cell::Cell;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
-/// About the memory of a short key whose value is spilled.
-const KEY_BYTES_TYPICAL: u64 = 64;
-/// A database of a partition with fewer keys keeps them in memory.
-pub(crate) const KEY_COUNT_MIN: usize = 256;
-
-/// Whether all keys leave memory before each command, and none is loaded in the background. Only a debug build offers that, if
-/// `LARDER_TEST_COLD_KEYS` is set.
-#[inline]
-pub fn are_forced() -> bool {
-    static IS_SET: LazyLock<bool> = LazyLock::new(|| std::env::var_os("LARDER_TEST_COLD_KEYS").is_some());
-    cfg!(debug_assertions) && *IS_SET
-}
-
-/// The state of a node's cold keys.
-pub(crate) struct ColdKeys {
-    /// See [`Node::set_cold_key_count_min`].
-    key_count_min: AtomicUsize,
-    /// Whether the last attempt has evicted keys.
-    is_evicting: AtomicBool,
-    has_logged_failure: AtomicBool,
-    /// Whether the disk lacks the room for a merge (`disk_watch.rs`).
-    pub(crate) lacks_disk: AtomicBool,
-}
-
-impl Default for ColdKeys {
-    fn default() -> ColdKeys {
-        let (is_evicting, has_logged_failure, lacks_disk) = Default::default();
-        ColdKeys { key_count_min: AtomicUsize::new(KEY_COUNT_MIN), is_evicting, has_logged_failure, lacks_disk }
-    }
-}
-
-/// The memory of the keys that may leave it under a limit, if they should. `unspillable_bytes` is what spilling cannot free.
-pub(crate) fn evictable_bytes(
-    keyspace: &keyspace::Keyspace,
-    key_count_min: usize,
-    limit: u64,
-    unspillable_bytes: u64,
-) -> u64 {
-    if !keyspace.key_store().is_some_and(|store| store.is_enabled()) {
-        return 0;
-    }
-    let parts = keyspace.held_ids().map(|id| keyspace.lock(id).evictable(key_count_min));
-    let (count, bytes) = parts.fold((0, 0), |sum, part| (sum.0 + part.0, sum.1 + part.1));
-    let are_many = limit / 2 < count * KEY_BYTES_TYPICAL || limit < unspillable_bytes;
-    if are_many || keyspace.has_cold_keys() { bytes } else { 0 }
-}
-
-/// Frees about `bytes` in keys, and in the filters that exceed their part of `limit`. Returns the bytes freed, and what has kept it from
-/// writing a file.
-pub(crate) fn evict(
-    keyspace: &keyspace::Keyspace,
-    bytes: u64,
-    limit: u64,
-    eviction: &Eviction<'_>,
-) -> (u64, Option<std::io::Error>) {
-    let excess = (keyspace.accounted().summary_bytes as u64).saturating_sub(limit / 4 * 3).min(bytes);
-    let dropped = if excess == 0 { 0 } else { keyspace.drop_summaries(excess, eviction.clock.random) };
-    let (freed, failure) = keyspace.evict_keys(bytes.saturating_sub(dropped), eviction);
-    (dropped + freed, failure)
-}
-
-impl ColdKeys {
-    pub(crate) fn is_evicting(&self) -> bool {
-        self.is_evicting.load(Relaxed)
-    }
-}
+pub use crate::state::cold_keys::are_forced;
 
 impl Node {
     /// Sets how many keys a database of a partition must have before they leave memory.

@@ -16,13 +16,14 @@
 use crate::merge::expanded_bytes;
 use crate::node::Node;
 use crate::open::checkpoint_path;
-use crate::repair::PATIENCE;
-use crate::rounds::{Round, Rounds};
+use crate::rounds::Round;
+use crate::state::compaction::Compaction;
+use crate::state::repairs::PATIENCE;
 use base::PartitionId;
 use env::Clock;
 use journal::{Position, SegmentId, SegmentInfo};
 use keyspace::key_file::Waste;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A quiet node compacts when its dead bytes exceed this part of the live ones. It stops at half of that, so each pass frees
@@ -40,25 +41,6 @@ const QUIET_BURST_BYTES: u64 = 32 << 10;
 /// The pause before a pass is repeated doubles while the passes do not reach their goal, as while a member is down.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
-
-/// What compaction shares with other threads.
-#[derive(Default)]
-pub(crate) struct Compaction {
-    rounds: Rounds,
-    /// The segments of the running pass, and how many of them are merged. Without a pass, both are 0.
-    segment_count: AtomicU64,
-    merged_count: AtomicU64,
-    /// The size of the checkpoints, and [`Node::index_bytes`] when they were written.
-    checkpoint_bytes: AtomicU64,
-    checkpoint_index_bytes: AtomicU64,
-}
-
-impl Compaction {
-    pub(crate) fn note_checkpoint(&self, file_bytes: u64, index_bytes: u64) {
-        self.checkpoint_bytes.store(file_bytes, Ordering::Relaxed);
-        self.checkpoint_index_bytes.store(index_bytes, Ordering::Relaxed);
-    }
-}
 
 /// What the housekeeper does after a turn of compaction.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,6 @@
 //!
 //! Deliberately not here: the journal's reserve for records that delete keys.
 
-use crate::node::Node;
 use env::{Disk, File};
 use parking_lot::Mutex;
 use std::io;
@@ -28,7 +27,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub(crate) struct DiskReserve {
     disk: Arc<dyn Disk>,
     file_count: u64,
-    bytes: AtomicU64,
+    pub(crate) bytes: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -46,13 +45,6 @@ impl Drop for Released {
         self.0.state.lock().borrower_count -= 1;
         // The disk watch reports a failure, and tries again.
         drop(self.0.fill());
-    }
-}
-
-impl Node {
-    /// Limits the space that the disk reserve holds back. Call it before [`Node::start`].
-    pub fn limit_disk_reserve(&self, bytes_max: u64) {
-        self.disk_reserve.bytes.fetch_min(bytes_max, Ordering::Relaxed);
     }
 }
 

@@ -6,7 +6,6 @@
 //! clients' deletes. Nothing is removed while clients are paused (CLIENT PAUSE), because the data must not change then.
 
 use crate::node::Node;
-use crate::timer::IDLE_AFTER;
 use base::DbId;
 use env::Clock;
 use keyspace::{Begin, Needs, Tx};
@@ -84,3 +83,6 @@ impl Node {
         wait.clamp(SLEEP_MIN, IDLE_AFTER)
     }
 }
+
+/// A replica is idle after this time without activity. It then does a turn this often, and at its next deadline.
+pub(crate) const IDLE_AFTER: Duration = Duration::from_secs(5);

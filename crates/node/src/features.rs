@@ -19,51 +19,12 @@
 
 use crate::manifest::{Features, MANIFEST_PATH, Manifest};
 use crate::node::Node;
-use crate::open::{OpenError, corrupt, read_file};
-use env::Disk;
-use replication::{FEATURES_PATH, decode_features, encode_features};
+use replication::{FEATURES_PATH, encode_features};
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use values::headroom::Formats;
 
-/// The negotiated features that a node may use. Clones share their state.
-#[derive(Clone, Debug)]
-pub struct EnabledFeatures(Arc<AtomicU64>);
-
-impl EnabledFeatures {
-    /// Starts with `features` enabled.
-    pub fn new(features: Features) -> EnabledFeatures {
-        EnabledFeatures(Arc::new(AtomicU64::new(features.bits())))
-    }
-
-    /// All enabled features.
-    #[inline]
-    pub fn all(&self) -> Features {
-        Features::from_bits(self.0.load(Ordering::Acquire))
-    }
-
-    /// Whether `feature` may be used. Costs one atomic load.
-    #[inline]
-    pub fn is_enabled(&self, feature: Features) -> bool {
-        self.all().has(feature)
-    }
-
-    /// The features of this release that are not enabled yet.
-    pub fn pending(&self) -> Features {
-        Features::NEGOTIATED.without(self.all())
-    }
-}
-
-/// Reads a member's `FEATURES` file at `path`. If it does not exist, no feature is enabled.
-pub fn read_enabled(disk: &dyn Disk, path: &str) -> Result<Features, OpenError> {
-    let Some(bytes) = read_file(disk, path)? else { return Ok(Features::NONE) };
-    let features = Features::from_bits(decode_features(&bytes).map_err(|damaged| corrupt(path, 0, damaged.0))?);
-    match features.without(Features::NEGOTIATED) {
-        Features::NONE => Ok(features),
-        features => Err(OpenError::Features { features }),
-    }
-}
+pub use crate::open::read_enabled;
+pub use crate::state::features::EnabledFeatures;
 
 impl Node {
     /// The current manifest, with the features that were added since the node opened.
@@ -133,7 +94,7 @@ impl Node {
         if self.cluster.is_some() {
             env::write_whole(&*self.disk, FEATURES_PATH, &encode_features(features.bits()))?;
         }
-        self.features.0.store(features.bits(), Ordering::Release);
+        self.features.set(features);
         self.follow_pages_feature();
         Ok(())
     }

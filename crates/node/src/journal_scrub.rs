@@ -7,10 +7,9 @@
 //!
 //! Deliberately not here: what happens to a damaged segment (`repair.rs`).
 
-use crate::key_files::is_key_file;
 use crate::node::Node;
-use crate::open::{checkpoint_path, into_open_error};
-use crate::rounds::{Round, Rounds};
+use crate::open::{checkpoint_path, into_open_error, is_key_file};
+use crate::rounds::Round;
 use crate::scrub::{BYTES_PER_SECOND_MAX, DIR_COUNT, TURN_BYTES_MAX};
 use base::PartitionId;
 use env::{Clock, File, ReadMode};
@@ -19,22 +18,7 @@ use keyspace::checkpoint;
 use keyspace::key_file::{self, Cause};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-/// What the scrub of the journal shares with other threads.
-#[derive(Default)]
-pub(crate) struct JournalScrub {
-    rounds: Rounds,
-    /// No replica of the process reads before this time.
-    paused_until_ns: Arc<AtomicU64>,
-}
-
-impl JournalScrub {
-    /// The scrub of another replica of the same process.
-    pub(crate) fn sibling(&self) -> JournalScrub {
-        JournalScrub { rounds: Rounds::default(), paused_until_ns: Arc::clone(&self.paused_until_ns) }
-    }
-}
+use std::sync::atomic::Ordering;
 
 enum Unread {
     Segment(Position),

@@ -6,19 +6,20 @@
 //!
 //! Deliberately not here: when keys leave memory (`cold_keys.rs`).
 
-use crate::checkpointer::CheckpointError;
 use crate::cluster::Cluster;
 use crate::node::Node;
-use crate::open::{CHECKPOINT_DIR, OpenError, into_open_error};
+use crate::open::unreadable;
+use crate::state::checkpoints::CheckpointError;
 use base::PartitionId;
-use env::{Clock, Disk};
-use keyspace::key_file::{self, FileError, HeldFile, KeyStore, MergeError, Waste};
+use env::Clock;
+use keyspace::key_file::{HeldFile, MergeError, Waste};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+pub use crate::open::is_key_file;
 pub use keyspace::key_file::{partition_of as partition_of_key_file, set_open_count_max};
 
 /// The housekeeper merges and loads for about this long in one turn.
@@ -32,26 +33,11 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(10);
 /// A node whose key files take less does not search them, and so waits for no lock.
 const SEARCHED_BYTES_MIN: u64 = 4 << 20;
 
-/// Whether this is the path of a key file, which never changes.
-pub fn is_key_file(path: &str) -> bool {
-    partition_of_key_file(path).is_some()
-}
-
-pub(crate) fn unreadable(error: FileError) -> OpenError {
-    into_open_error(error.cause, &error.path)
-}
-
 fn into_io_error(error: MergeError) -> io::Error {
     match error {
         MergeError::Read(error) => io::Error::other(unreadable(error)),
         MergeError::Write(error) => error,
     }
-}
-
-/// The seed of the hash by which the key files of a directory are sorted, if it has any.
-pub(crate) fn stored_hash_seed(disk: &dyn Disk) -> Option<u64> {
-    let paths = disk.list(CHECKPOINT_DIR).ok()?.into_iter().map(|name| format!("{CHECKPOINT_DIR}/{name}"));
-    paths.filter(|path| is_key_file(path)).find_map(|path| key_file::seed_of(&*disk.open(&path).ok()?))
 }
 
 /// The state of the key files of one replica.
@@ -176,11 +162,6 @@ impl KeyFileKeeper {
 }
 
 impl Node {
-    /// Where its key files are kept.
-    pub fn key_store(&self) -> &Arc<KeyStore> {
-        self.keyspace.key_store().expect("opening a directory sets it")
-    }
-
     /// Does what the housekeeper would do for the key files, until nothing is left.
     pub fn maintain_key_files(&self) {
         let mut keeper = KeyFileKeeper::default();

@@ -45,6 +45,7 @@
 //! | `sweep`          | finds the last values to spill                                        |
 
 mod access_file;
+mod assemble;
 pub mod blob_files;
 pub mod blobs;
 mod checkpoint_draft;
@@ -62,6 +63,7 @@ pub mod fetch;
 pub mod gate;
 pub mod inspect;
 mod journal_scrub;
+mod key_eviction;
 pub mod key_files;
 pub mod manifest;
 pub mod memory;
@@ -76,10 +78,13 @@ mod recent_segments;
 pub mod repair;
 mod replayer;
 mod rounds;
+mod running;
+mod salvaged;
 pub mod scrub;
 mod scrub_quarantine;
 pub mod split;
 pub mod staged;
+mod state;
 pub mod stored_keys;
 pub mod stored_share;
 mod sweep;
@@ -88,6 +93,9 @@ pub mod unclean_stop;
 pub mod version_clock;
 pub mod writers;
 
+pub use assemble::{Options, ShardOptions};
 pub use memory_limit::{MemoryLimit, MemoryPolicy};
-pub use node::{Node, Options, Running, ShardOptions};
-pub use open::{OpenError, Opened, Progress};
+pub use node::Node;
+pub use open::{OpenError, Opened};
+pub use replayer::Progress;
+pub use running::Running;

@@ -24,14 +24,13 @@ use crate::sweep::Sweep;
 use base::{DbId, PartitionId, TimeMs};
 use env::Clock;
 use keyspace::eviction::{Order, Rule, Scope, Search, SearchEnd, Victim};
-use keyspace::index::access::Frequency;
 use keyspace::index::entry::{EntryRef, Stored};
 use keyspace::partition::PageCursor;
 use keyspace::{Begin, CATALOG_PARTITION, Kind, Needs, Partition, Share, Tx, Value};
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 use std::cell::Cell;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use values::headroom::Formats;
 
@@ -75,132 +74,6 @@ const COMPACTED_SLABS_PER_LOCK: usize = 4;
 const SWEEP_CHAINS_PER_LOCK: usize = 64;
 const SWEEP_CHAINS_PER_TURN: usize = 4096;
 
-pub(crate) struct Memory {
-    limit: RwLock<MemoryLimit>,
-    /// Whether the policy is an LFU one. The next two fields are its parameters.
-    is_frequency: AtomicBool,
-    log_factor: AtomicU32,
-    decay_minutes: AtomicU32,
-    policy: AtomicU8,
-    used_bytes: AtomicU64,
-    peak_bytes: AtomicU64,
-    /// The part of `used_bytes` that pages take, at the last measurement.
-    page_bytes: AtomicU64,
-    /// The bytes of transfers, at the last measurement.
-    transfer_bytes: AtomicU64,
-    /// The bits of [`Node::measured_share`].
-    share_bits: AtomicU64,
-    /// When that last changed, by `env::monotonic_ns`.
-    share_changed_ns: AtomicU64,
-    /// See [`Memory::pages_small_collections`].
-    has_few_paged: AtomicBool,
-    /// What cannot be spilled: the lowest usage since the sweep last completed a round.
-    unspillable_bytes: AtomicU64,
-    /// See [`Node::set_spill_target`]; `u64::MAX` if there is none.
-    target_bytes: AtomicU64,
-    /// Whether the last check found too few keys to evict.
-    lacks_victims: AtomicBool,
-    weighs: AtomicBool,
-    refusing: AtomicBool,
-    /// Whether the last check found the process nearly out of memory, and the data above its limit.
-    is_exhausted: AtomicBool,
-    throttling: AtomicBool,
-    sweep: Mutex<Sweep>,
-    /// Keeps two threads from evicting for the same excess. It is taken after the partition's lock.
-    eviction: Mutex<()>,
-}
-
-impl Memory {
-    pub(crate) fn new(limit: MemoryLimit) -> Self {
-        let memory = Memory {
-            limit: RwLock::new(limit),
-            is_frequency: AtomicBool::new(false),
-            log_factor: AtomicU32::new(0),
-            decay_minutes: AtomicU32::new(0),
-            policy: AtomicU8::new(limit.policy as u8),
-            used_bytes: AtomicU64::new(0),
-            peak_bytes: AtomicU64::new(0),
-            page_bytes: AtomicU64::new(0),
-            transfer_bytes: AtomicU64::new(0),
-            share_bits: AtomicU64::new(Share::NONE.bits()),
-            share_changed_ns: AtomicU64::new(0),
-            has_few_paged: AtomicBool::new(true),
-            unspillable_bytes: AtomicU64::new(0),
-            target_bytes: AtomicU64::new(u64::MAX),
-            lacks_victims: AtomicBool::new(false),
-            weighs: AtomicBool::new(false),
-            refusing: AtomicBool::new(false),
-            is_exhausted: AtomicBool::new(false),
-            throttling: AtomicBool::new(false),
-            sweep: Mutex::default(),
-            eviction: Mutex::default(),
-        };
-        memory.set(limit);
-        memory
-    }
-
-    fn set(&self, limit: MemoryLimit) {
-        self.log_factor.store(limit.lfu_log_factor, Ordering::Relaxed);
-        self.decay_minutes.store(limit.lfu_decay_minutes, Ordering::Relaxed);
-        self.is_frequency.store(limit.frequency().is_some(), Ordering::Relaxed);
-        self.policy.store(limit.policy as u8, Ordering::Relaxed);
-        let is_mapped_limited = env::cgroup::mapped_bytes_max().is_some();
-        self.weighs.store(0 < limit.data_bytes_max() || is_mapped_limited, Ordering::Relaxed);
-        *self.limit.write() = limit;
-    }
-
-    #[inline]
-    pub(crate) fn frequency(&self) -> Option<Frequency> {
-        self.is_frequency.load(Ordering::Relaxed).then(|| Frequency {
-            log_factor: self.log_factor.load(Ordering::Relaxed),
-            decay_minutes: self.decay_minutes.load(Ordering::Relaxed),
-        })
-    }
-
-    /// Whether commands report their change in memory usage, as they do under policies that evict or refuse. They also do under
-    /// `ulimit -d`, which leaves too little room for the writes between two periodic checks.
-    #[inline]
-    pub(crate) fn weighs(&self) -> bool {
-        self.weighs.load(Ordering::Relaxed)
-    }
-
-    #[inline]
-    pub(crate) fn is_refusing(&self) -> bool {
-        self.refusing.load(Ordering::Relaxed)
-    }
-
-    /// Whether there is memory for the directories of further small collections.
-    pub(crate) fn pages_small_collections(&self) -> bool {
-        self.has_few_paged.load(Ordering::Relaxed)
-    }
-
-    /// The bytes of the transfers that the next checkpoint drops.
-    pub(crate) fn transfer_bytes(&self) -> u64 {
-        self.transfer_bytes.load(Ordering::Relaxed)
-    }
-
-    /// The limit, with a lower threshold for refusals while the process is nearly out of memory. The data can take much more memory than it
-    /// counts, above all under `ulimit -d`.
-    fn limit_in_force(&self) -> MemoryLimit {
-        let mut limit = *self.limit.read();
-        if self.is_exhausted.load(Ordering::Relaxed) {
-            limit.refusal_bytes = limit.refusal_bytes.min(limit.spill_bytes() + limit.slack_bytes());
-        }
-        limit
-    }
-
-    /// Why writes are refused, if they are.
-    #[cold]
-    pub(crate) fn refusal(&self) -> keyspace::Shortage {
-        let limit = self.limit_in_force();
-        if limit.policy == MemoryPolicy::Spill || limit.is_beyond_refusal(self.used_bytes.load(Ordering::Relaxed)) {
-            keyspace::Shortage::KeyMemory
-        } else {
-            keyspace::Shortage::MaxMemory
-        }
-    }
-}
-
 /// Whether the entry is a queue with job bodies that can be spilled.
 fn has_heavy_jobs(entry: &EntryRef<'_>) -> bool {
     matches!(entry.stored(), Stored::Boxed(Value::Queue(queue)) if queue.spillable().is_some())
@@ -240,29 +113,6 @@ impl Node {
     /// Sets a size below the limit to which values spill while requests have the rest of the memory.
     pub fn set_spill_target(&self, bytes: Option<u64>) {
         self.memory.target_bytes.store(bytes.map_or(u64::MAX, |bytes| bytes.max(1)), Ordering::Relaxed);
-    }
-
-    pub(crate) fn spill_target(&self) -> u64 {
-        self.memory.target_bytes.load(Ordering::Relaxed)
-    }
-
-    /// The memory limit as it was set.
-    pub fn configured_memory_limit(&self) -> MemoryLimit {
-        *self.memory.limit.read()
-    }
-
-    /// The memory limit in force. During an import nothing is evicted, because the source decides what to delete.
-    pub fn memory_limit(&self) -> MemoryLimit {
-        let limit = self.memory.limit_in_force();
-        let may_go = limit.policy == MemoryPolicy::Spill || !self.keyspace.keeps_expired();
-        // The limit throttles writers, so it stays above the target, which large requests lower abruptly.
-        let resident_bytes_max =
-            limit.resident_bytes_max.min(self.spill_target().saturating_add(limit.resident_bytes_max / 4));
-        MemoryLimit {
-            policy: if may_go { limit.policy } else { MemoryPolicy::NoEviction },
-            resident_bytes_max,
-            ..limit
-        }
     }
 
     /// Bytes of keys, values and tables at the last measurement, and their peak.

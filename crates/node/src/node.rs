@@ -1,50 +1,34 @@
-//! The node: its state, its background tasks, and its shutdown.
+//! The node: its state, and what every command asks of it.
 //!
-//! ```text
-//! flusher      the journal's group commit
-//! housekeeper  checkpoints, merges, the scrub and repairs
-//! timer        expiry, the memory limit, and steps of the system clock
-//! reaper       frees large values
-//! disk-watch   finds out whether the data directory can be written
-//! ```
-//!
-//! The tasks run in the pools of the process (`pool.rs`), except for the flusher of shard 0, which times a group commit.
-//!
-//! Invariants: at most one checkpoint or merge runs at a time; after `stop` nothing is appended.
+//! Deliberately not here: building it (`assemble.rs`), and its tasks (`running.rs`).
 
-use crate::blobs::Blobs;
-use crate::checkpointer::{Checkpoints, Cycles, Housekeeper};
 use crate::clock::ServerClock;
-use crate::cluster::{self, Cluster};
-use crate::cold_keys::ColdKeys;
-use crate::compaction::Compaction;
+use crate::cluster::Cluster;
 use crate::disk_reserve::DiskReserve;
-use crate::disk_watch::DiskWatch;
-use crate::features::EnabledFeatures;
-use crate::journal_scrub::JournalScrub;
 use crate::manifest::Features;
-use crate::memory::Memory;
-use crate::memory_limit::MemoryLimit;
-use crate::open::{self, Loading, OpenError, Opened, Progress};
-use crate::paging::Paging;
-use crate::pool::{Duty, Next, Pools, Task};
-use crate::recent_segments::RecentSegments;
-use crate::repair::Repairs;
-use crate::timer::Timer;
-use base::{Reader, TimeMs};
-use env::{Clock, DirLock, Disk, Entropy};
-use journal::{Codec, Compression, Journal, SegmentId, SyncMode};
-use keyspace::database::PieceLimits;
+use crate::memory_limit::{MemoryLimit, MemoryPolicy};
+use crate::pool::{Next, Pools, Task};
+use crate::state::blobs::Blobs;
+use crate::state::checkpoints::{Checkpoints, Cycles};
+use crate::state::cold_keys::ColdKeys;
+use crate::state::compaction::Compaction;
+use crate::state::features::EnabledFeatures;
+use crate::state::memory::Memory;
+use crate::state::paging::Paging;
+use crate::state::recent_segments::RecentSegments;
+use crate::state::repairs::Repairs;
+use crate::state::scrub::JournalScrub;
+use base::TimeMs;
+use env::{DirLock, Disk};
+use journal::{Compression, Journal, SegmentId};
+use keyspace::key_file::KeyStore;
 use keyspace::partition::waiting::Ready;
 use keyspace::tx::moment::{Moment, Shortage};
-use keyspace::{AccessClock, Garbage, Keyspace};
+use keyspace::{AccessClock, Garbage, Keyspace, Share};
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc;
-use std::sync::{Arc, OnceLock};
-use std::thread::JoinHandle;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock, mpsc};
 
 /// While at most this many transactions' garbage is queued, the reaper pauses regularly so that other threads run.
 const PAUSING_BACKLOG_MAX: usize = 8;
@@ -54,33 +38,6 @@ const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 
 /// The values of one [`Node::discard`], and their size.
 type Discarded = (Vec<Garbage>, usize);
-
-/// Options of a node.
-pub struct Options {
-    /// Partitions of a new data directory: a power of two of at most `PARTITION_COUNT_MAX`.
-    pub partition_count: u16,
-    /// The size to which the journal's segments grow.
-    pub segment_bytes: u32,
-    /// When the journal syncs.
-    pub sync: SyncMode,
-    /// The memory limit and the policy at it.
-    pub memory: MemoryLimit,
-    /// Journal bytes after which a checkpoint is written. If the last checkpoint was larger, its size is used instead.
-    pub checkpoint_bytes: u64,
-    /// Which large values a checkpoint writes in pieces.
-    pub pieces: PieceLimits,
-    /// Called once when the journal's device fails; must not return.
-    pub fatal: Box<dyn Fn(&journal::Error) + Send + Sync>,
-}
-
-/// Further options for a replica of a shard other than 0.
-#[derive(Clone, Copy)]
-pub struct ShardOptions<'n> {
-    /// The node of shard 0 in this process. The replica shares its clock, its features, its threads and its disk reserve.
-    pub main: &'n Node,
-    /// If the directory is a copy of the parent shard's, the part of it to load.
-    pub selection: Option<&'n keyspace::shard::share::Selection>,
-}
 
 /// Counters of a node.
 #[derive(Debug, Default)]
@@ -165,15 +122,15 @@ pub struct Node {
     pub(crate) tasks: Tasks,
     /// Segments that could not be merged, because the disk has returned an error.
     pub(crate) unmergeable: Mutex<BTreeSet<SegmentId>>,
-    random_state: AtomicU64,
-    reaper: Mutex<mpsc::Sender<Discarded>>,
-    garbage_queue: Mutex<Option<mpsc::Receiver<Discarded>>>,
+    pub(crate) random_state: AtomicU64,
+    pub(crate) reaper: Mutex<mpsc::Sender<Discarded>>,
+    pub(crate) garbage_queue: Mutex<Option<mpsc::Receiver<Discarded>>>,
     /// The number of [`Node::discard`] calls whose values are queued or being freed.
-    pending_garbage_count: AtomicUsize,
-    pending_garbage_bytes: AtomicUsize,
-    serve: OnceLock<Serve>,
-    pause_check: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    lock: Mutex<Option<DirLock>>,
+    pub(crate) pending_garbage_count: AtomicUsize,
+    pub(crate) pending_garbage_bytes: AtomicUsize,
+    pub(crate) serve: OnceLock<Serve>,
+    pub(crate) pause_check: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    pub(crate) lock: Mutex<Option<DirLock>>,
 }
 
 /// Requests to the housekeeper, and what it has done.
@@ -190,18 +147,11 @@ pub(crate) struct HousekeepingState {
 }
 
 pub(crate) struct Tasks {
-    flusher: Task,
+    pub(crate) flusher: Task,
     pub(crate) housekeeper: Task,
-    timer: Task,
-    reaper: Task,
-    disk_watch: Task,
-}
-
-/// A node whose tasks run.
-pub struct Running {
-    /// The node.
-    pub node: Arc<Node>,
-    flusher: Option<JoinHandle<()>>,
+    pub(crate) timer: Task,
+    pub(crate) reaper: Task,
+    pub(crate) disk_watch: Task,
 }
 
 impl Node {
@@ -210,177 +160,9 @@ impl Node {
         self.disk.free_bytes().ok()
     }
 
-    /// Opens a data directory. [`Node::start`] starts the threads.
-    ///
-    /// # Errors
-    /// See [`OpenError`].
-    pub fn open(
-        disk: Arc<dyn Disk>,
-        system_clock: Arc<dyn Clock>,
-        entropy: &dyn Entropy,
-        options: Options,
-        progress: &dyn Progress,
-    ) -> Result<Node, OpenError> {
-        Node::open_as(disk, system_clock, entropy, options, progress, None)
-    }
-
-    /// As [`Node::open`], also for a replica of a shard other than 0.
-    ///
-    /// # Errors
-    /// See [`OpenError`].
-    pub fn open_as(
-        disk: Arc<dyn Disk>,
-        system_clock: Arc<dyn Clock>,
-        entropy: &dyn Entropy,
-        options: Options,
-        progress: &dyn Progress,
-        shard: Option<ShardOptions<'_>>,
-    ) -> Result<Node, OpenError> {
-        let mut seed = [0; 24];
-        entropy.fill(&mut seed).map_err(|source| OpenError::Io { op: "seed", file: String::new(), source })?;
-        let mut words = Reader::new(&seed);
-        let mut word = || words.u64().unwrap_or(1);
-        // All members use one hash seed, so that a SCAN cursor stays valid after a failover.
-        let shared_seed = open::shared_hash_seed(&*disk);
-        let stored_seed = || crate::key_files::stored_hash_seed(&*disk);
-        let hash_seed = values::hasher::seed_once(shared_seed.or_else(stored_seed).unwrap_or_else(&mut word));
-        let own_clock = || Arc::new(ServerClock::new(Arc::clone(&system_clock)));
-        let clock = shard.map_or_else(own_clock, |shard| Arc::clone(&shard.main.clock));
-        let journal_options = journal::Options {
-            segment_bytes: options.segment_bytes,
-            sync: options.sync,
-            salt: word(),
-            clock: Arc::clone(&clock) as Arc<dyn Clock>,
-            fatal: options.fatal,
-        };
-        let selection = shard.and_then(|shard| shard.selection);
-        let loading = Loading { memory: options.memory, pieces: options.pieces, selection };
-        let count = options.partition_count;
-        let opened = open::open(&disk, &*system_clock, entropy, count, journal_options, loading, progress)?;
-        let Opened { lock, manifest, blobs, data } = opened;
-        let open::Data { is_salvaged, keyspace, journal, recovered, installed, member } = data;
-        let features = member.as_ref().map_or(Features::NONE, |member| member.features);
-        let pools = shard.map_or_else(Pools::new, |shard| Arc::clone(&shard.main.shared_pools));
-        let cluster =
-            member.map(|member| cluster::open(member, word(), recovered.tail, &keyspace, &pools)).transpose()?;
-        if shard.is_some() {
-            pools.start_monitor();
-            journal.restart_growth();
-        }
-        clock.raise(open::time_floor(&recovered));
-        let (sender, receiver) = mpsc::channel();
-        let tail = journal.tail();
-        let own_reserve = || Arc::new(DiskReserve::new(Arc::clone(&disk), manifest.partition_count));
-        let node = Node {
-            disk_reserve: shard.map_or_else(own_reserve, |shard| Arc::clone(&shard.main.disk_reserve)),
-            keyspace,
-            journal,
-            counters: Counters::default(),
-            expiry_enabled: AtomicBool::new(true),
-            merge_dead_bytes_min: AtomicU64::new(
-                crate::merge::DEAD_BYTES_MIN.min(8 * u64::from(options.segment_bytes)),
-            ),
-            recovered,
-            manifest,
-            noted_features: Mutex::new(Features::NONE),
-            features: shard.map_or_else(|| EnabledFeatures::new(features), |shard| shard.main.features.clone()),
-            is_main: shard.is_none(),
-            split_from: AtomicU32::new(u32::MAX),
-            blobs: Blobs::new(blobs),
-            memory: Memory::new(options.memory),
-            paging: Paging::default(),
-            cold_keys: ColdKeys::default(),
-            compression: Mutex::new(Compression { codec: Codec::Lz4, batch_bytes_min: 0 }),
-            checkpoints: Checkpoints::new(
-                installed,
-                options.checkpoint_bytes,
-                options.pieces,
-                tail,
-                system_clock.wall_ms(),
-            ),
-            compaction: Compaction::default(),
-            journal_scrub: shard.map_or_else(JournalScrub::default, |shard| shard.main.journal_scrub.sibling()),
-            repairs: Repairs::default(),
-            is_salvaged: AtomicBool::new(is_salvaged),
-            housekeeping: Housekeeping::default(),
-            tasks: Tasks {
-                flusher: pools.task(Duty::Flusher),
-                housekeeper: pools.task(Duty::Housekeeper),
-                timer: pools.task(Duty::Timer),
-                reaper: pools.task(Duty::Reaper),
-                disk_watch: pools.task(Duty::DiskWatch),
-            },
-            shared_pools: if shard.is_some() { pools } else { Pools::new() },
-            unmergeable: Mutex::default(),
-            random_state: AtomicU64::new(word() | 1),
-            reaper: Mutex::new(sender),
-            garbage_queue: Mutex::new(Some(receiver)),
-            pending_garbage_count: AtomicUsize::new(0),
-            pending_garbage_bytes: AtomicUsize::new(0),
-            serve: OnceLock::new(),
-            pause_check: OnceLock::new(),
-            cluster,
-            kept_from: AtomicU32::new(u32::MAX),
-            recent_segments: Mutex::default(),
-            files_lock: Mutex::default(),
-            hash_seed,
-            clock,
-            disk,
-            lock: Mutex::new(Some(lock)),
-        };
-        // A node that is about to form a cluster must not journal its own time yet, because a majority may disagree
-        // with it.
-        if node.cluster.is_some() || shared_seed.is_none() {
-            node.clock_turn();
-        }
-        Ok(node)
-    }
-
-    /// Lets the directory be opened again while this value still exists. Call it after [`Running::stop`].
+    /// Lets the directory be opened again while this value still exists. Call it after [`Running::stop`](crate::running::Running::stop).
     pub fn unlock_directory(&self) {
         drop(self.lock.lock().take());
-    }
-
-    /// Starts the node's threads.
-    ///
-    /// # Panics
-    /// When called twice, or when the system cannot start a thread.
-    pub fn start(self: Arc<Self>) -> Running {
-        let garbage_queue = self.garbage_queue.lock().take().expect("a node is started once");
-        // A member may load its checkpoints again, so its applier does this.
-        if self.cluster.is_none() {
-            self.restore_access();
-        }
-        // The disk watch reports a failure, and tries again.
-        drop(self.disk_reserve.fill());
-        let flusher = self.start_flusher();
-        let (mut housekeeper, mut timer, mut watch) = (Housekeeper::default(), Timer::default(), DiskWatch::default());
-        self.start_until_stop(&self.tasks.housekeeper, move |node| housekeeper.turn(node));
-        self.start_until_stop(&self.tasks.timer, move |node| timer.turn(node));
-        self.start_until_stop(&self.tasks.disk_watch, move |node| watch.turn(node));
-        self.start_until_stop(&self.tasks.reaper, move |node| node.reaper_turn(&garbage_queue));
-        Running { node: self, flusher }
-    }
-
-    /// The flusher ends when the journal is closed or has stopped.
-    fn start_flusher(self: &Arc<Self>) -> Option<JoinHandle<()>> {
-        let (journal, task) = (Arc::clone(&self.journal), self.tasks.flusher.clone());
-        if self.is_main {
-            let thread = std::thread::Builder::new().name(task.name().to_owned());
-            return Some(thread.spawn(move || journal.run_flusher()).expect("a thread for each duty"));
-        }
-        journal.set_flusher(move || task.wake());
-        self.tasks.flusher.start(move || match journal.flusher_turn() {
-            Ok(pause) => Next::tick(pause.min(Duration::from_millis(journal::RETRY_MS))),
-            Err(journal::Error::Stopped) => Next::Never,
-            Err(_) => Next::after(Duration::from_millis(journal::RETRY_MS)),
-        });
-        None
-    }
-
-    fn start_until_stop(self: &Arc<Self>, task: &Task, mut turn: impl FnMut(&Arc<Node>) -> Next + Send + 'static) {
-        let turn = move |node: &Arc<Node>| if node.is_stopping() { Next::Never } else { turn(node) };
-        task.start(needed(self, task.name(), Node::is_stopping, turn));
     }
 
     /// The time and the limits with which a command runs. The time never decreases, and is never before the latest time
@@ -440,7 +222,7 @@ impl Node {
     }
 
     /// Frees the next values. It pauses regularly, unless it falls behind or the node is stopping.
-    fn reaper_turn(self: &Arc<Self>, garbage_queue: &mpsc::Receiver<Discarded>) -> Next {
+    pub(crate) fn reaper_turn(self: &Arc<Self>, garbage_queue: &mpsc::Receiver<Discarded>) -> Next {
         let node = Arc::downgrade(self);
         values::yielding::yield_while_freeing(move || {
             if node
@@ -499,6 +281,44 @@ impl Node {
     pub(crate) fn is_stopping(&self) -> bool {
         self.housekeeping.state.lock().stopping
     }
+
+    /// Limits the space that the disk reserve holds back. Call it before [`Node::start`].
+    pub fn limit_disk_reserve(&self, bytes_max: u64) {
+        self.disk_reserve.bytes.fetch_min(bytes_max, Ordering::Relaxed);
+    }
+
+    /// The memory limit in force. During an import nothing is evicted, because the source decides what to delete.
+    pub fn memory_limit(&self) -> MemoryLimit {
+        let limit = self.memory.limit_in_force();
+        let may_go = limit.policy == MemoryPolicy::Spill || !self.keyspace.keeps_expired();
+        // The limit throttles writers, so it stays above the target, which large requests lower abruptly.
+        let resident_bytes_max =
+            limit.resident_bytes_max.min(self.spill_target().saturating_add(limit.resident_bytes_max / 4));
+        MemoryLimit {
+            policy: if may_go { limit.policy } else { MemoryPolicy::NoEviction },
+            resident_bytes_max,
+            ..limit
+        }
+    }
+
+    /// The memory limit as it was set.
+    pub fn configured_memory_limit(&self) -> MemoryLimit {
+        *self.memory.limit.read()
+    }
+
+    /// Where its key files are kept.
+    pub fn key_store(&self) -> &Arc<KeyStore> {
+        self.keyspace.key_store().expect("opening a directory sets it")
+    }
+
+    /// Whether this is a child that is not activated yet.
+    pub fn is_being_filled(&self) -> bool {
+        self.keyspace.share() == Share::NONE
+    }
+
+    pub(crate) fn spill_target(&self) -> u64 {
+        self.memory.target_bytes.load(Ordering::Relaxed)
+    }
 }
 
 /// Makes `turn` a task that the node needs. If it ends while `may_end` is false, the node calls its fatal hook. The task
@@ -516,51 +336,5 @@ pub(crate) fn needed<T: FnMut(&Arc<Node>) -> Next + Send + 'static>(
             node.journal.stop(journal::Error::ThreadEnded { name });
         }
         next
-    }
-}
-
-impl Running {
-    fn end_tasks(&mut self) {
-        let node = &self.node;
-        node.housekeeping.state.lock().stopping = true;
-        node.housekeeping.changed.notify_all();
-        let Tasks { housekeeper, timer, reaper, disk_watch, .. } = &node.tasks;
-        Task::join_all(&[housekeeper, timer, reaper, disk_watch]);
-    }
-
-    /// Ends the background work and writes a checkpoint. A member keeps taking part in its cluster until [`Running::stop`].
-    ///
-    /// # Errors
-    /// As [`Node::checkpoint_all`].
-    pub fn final_checkpoint(&mut self) -> Result<(), crate::checkpointer::CheckpointError> {
-        self.end_tasks();
-        self.node.checkpoint_all(true)?;
-        self.node.save_access();
-        Ok(())
-    }
-
-    /// Stops the threads and closes the journal, after a final checkpoint if `checkpoint` is set. No command may run
-    /// any more.
-    ///
-    /// # Durability
-    /// Everything written is durable on return.
-    ///
-    /// # Errors
-    /// The last checkpoint could not be written (nothing is lost, but the next start takes longer), or the journal
-    /// could not be closed.
-    pub fn stop(mut self, checkpoint: bool) -> Result<(), crate::checkpointer::CheckpointError> {
-        self.end_tasks();
-        let written = if checkpoint { self.final_checkpoint() } else { Ok(()) };
-        let node = &self.node;
-        if let Some(cluster) = &node.cluster {
-            cluster.stop();
-        }
-        let closed = node.journal.close();
-        node.leave_shared_log();
-        match self.flusher {
-            Some(thread) => thread.join().expect("the flusher does not panic"),
-            None => Task::join_all(&[&node.tasks.flusher]),
-        }
-        written.and(closed.map_err(Into::into))
     }
 }

@@ -18,26 +18,28 @@
 //! Invariants: nothing is served before its checksum is verified. Damage is reported with its file and offset, and the
 //! directory is left unchanged. The exception are a member's damaged batches and images, which it repairs while it runs.
 
-use crate::inspect::{SALVAGED_PATH, has_discarded_keys, has_discarded_records};
-use crate::key_files::{stored_hash_seed, unreadable};
 use crate::manifest::{Features, MANIFEST_PATH, Manifest, Refusal};
 use crate::memory_limit::MemoryLimit;
 use crate::replayer::{LiveState, Replayer};
+use crate::salvaged::{SALVAGED_PATH, has_discarded_keys, has_discarded_records};
 use base::{PartitionId, TimeMs, Version};
-use blobs::Store;
+use blobs::{Changes, Store};
 use env::{Clock, DirLock, Disk, Entropy, LockError, ReadMode};
 use journal::{Journal, Offline, Position, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
 use keyspace::database::PieceLimits;
-use keyspace::key_file::{self, Cause, HeldFile, KeyStore, OnDamage};
+use keyspace::key_file::{self, Cause, FileError, HeldFile, KeyStore, OnDamage, partition_of as partition_of_key_file};
+use keyspace::record::names::BlobFileChanges;
 use keyspace::replay::finish_restart;
 use keyspace::shard::share::Selection;
 use keyspace::{Keyspace, PHYSICAL_DB_COUNT, Partition};
-use replication::{Damaged, Entries, InconsistentLog, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote};
+use replication::{Damaged, Entries, InconsistentLog, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote, decode_features};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use values::headroom::Formats;
+
+pub use crate::replayer::Progress;
 
 /// The directory of the checkpoints.
 pub const CHECKPOINT_DIR: &str = key_file::DIR;
@@ -158,17 +160,6 @@ impl From<journal::Error> for OpenError {
     }
 }
 
-/// Receives progress reports while a directory is opened, which takes a while for a large one.
-pub trait Progress: Sync {
-    /// `done` of `total` checkpoints are loaded.
-    fn checkpoints(&self, _done: u64, _total: u64) {}
-    /// `done` of `total` bytes of the journal are replayed.
-    fn journal(&self, _done_bytes: u64, _total_bytes: u64) {}
-}
-
-/// Ignores the progress.
-impl Progress for () {}
-
 /// A data directory that was opened.
 pub struct Opened {
     /// The lock of the directory. Keep it as long as the directory is in use.
@@ -272,7 +263,7 @@ pub fn open(
     })?;
     let blobs = Store::new(Arc::clone(disk));
     let replayed = data.keyspace.take_blob_file_changes();
-    let changes = crate::blobs::replayed(if loading.selection.is_some() { Vec::new() } else { replayed });
+    let changes = crate::open::replayed(if loading.selection.is_some() { Vec::new() } else { replayed });
     let started = if data.member.is_some() { blobs.resume() } else { blobs.start(&changes, !data.is_salvaged) };
     started.map_err(|error| io_error("clean up", "blobs", error))?;
     Ok(Opened { lock, manifest, blobs, data })
@@ -334,7 +325,7 @@ pub(crate) fn read_data(
         {
             keyspace.lock(id).db_mut(db).forget_changes();
         }
-        if has_discarded { crate::inspect::salvage_values(disk, &keyspace) } else { Ok(()) }
+        if has_discarded { crate::salvaged::salvage_values(disk, &keyspace) } else { Ok(()) }
     };
     salvage()?;
     let mut member = manifest.features.has(Features::CLUSTER).then(|| read_member(&**disk)).transpose()?;
@@ -384,7 +375,7 @@ pub(crate) fn read_member(disk: &dyn Disk) -> Result<OpenedMember, OpenError> {
     Ok(OpenedMember {
         vote: Vote::decode(&read(VOTE_PATH)?).map_err(damaged(VOTE_PATH))?,
         members: Members::decode(&read(MEMBERS_PATH)?).map_err(damaged(MEMBERS_PATH))?,
-        features: crate::features::read_enabled(disk, replication::FEATURES_PATH)?,
+        features: crate::open::read_enabled(disk, replication::FEATURES_PATH)?,
         entries: Entries::new(),
     })
 }
@@ -626,4 +617,39 @@ fn verify_homes(keyspace: &Keyspace, journal: &Journal) -> Result<(), OpenError>
 /// The latest time in the journal. If the system clock was set back, the server time starts here.
 pub fn time_floor(recovered: &journal::Recovered) -> TimeMs {
     recovered.time_last
+}
+
+/// Combines the changes of the batches replayed at startup, which determine the named files.
+pub(crate) fn replayed(batches: Vec<(Position, BlobFileChanges)>) -> Changes {
+    let mut all = Changes::default();
+    for (_, change) in batches {
+        all.kept.extend(change.kept);
+        all.dropped.extend(change.dropped);
+    }
+    all
+}
+
+/// Reads a member's `FEATURES` file at `path`. If it does not exist, no feature is enabled.
+pub fn read_enabled(disk: &dyn Disk, path: &str) -> Result<Features, OpenError> {
+    let Some(bytes) = read_file(disk, path)? else { return Ok(Features::NONE) };
+    let features = Features::from_bits(decode_features(&bytes).map_err(|damaged| corrupt(path, 0, damaged.0))?);
+    match features.without(Features::NEGOTIATED) {
+        Features::NONE => Ok(features),
+        features => Err(OpenError::Features { features }),
+    }
+}
+
+/// Whether this is the path of a key file, which never changes.
+pub fn is_key_file(path: &str) -> bool {
+    partition_of_key_file(path).is_some()
+}
+
+pub(crate) fn unreadable(error: FileError) -> OpenError {
+    into_open_error(error.cause, &error.path)
+}
+
+/// The seed of the hash by which the key files of a directory are sorted, if it has any.
+pub(crate) fn stored_hash_seed(disk: &dyn Disk) -> Option<u64> {
+    let paths = disk.list(CHECKPOINT_DIR).ok()?.into_iter().map(|name| format!("{CHECKPOINT_DIR}/{name}"));
+    paths.filter(|path| is_key_file(path)).find_map(|path| key_file::seed_of(&*disk.open(&path).ok()?))
 }

@@ -8,13 +8,11 @@
 //! Deliberately not here: the pages themselves ([`values::pages`]), and the choice of a victim (`memory.rs`).
 
 use crate::node::Node;
-use base::{PartitionId, TimeMs};
+use crate::state::paging::Running;
 use env::Clock;
 use keyspace::database::bytes_to_page;
 use keyspace::index::entry::Entry;
-use keyspace::partition::PageCursor;
-use keyspace::{Keyspace, Kind, Partition};
-use parking_lot::Mutex;
+use keyspace::{Kind, Partition};
 use values::pages::PageWriter;
 use values::table::Place;
 
@@ -22,49 +20,6 @@ use values::table::Place;
 const PROMPT_PAGES_MAX: usize = 40;
 /// The steps of a conversion between two checks of the limit.
 const STEPS_PER_TURN: usize = 8;
-
-/// The state of a node's paging.
-#[derive(Default)]
-pub(crate) struct Paging {
-    /// The conversion that takes steps.
-    running: Mutex<Option<Running>>,
-    hand: Mutex<PageClock>,
-}
-
-#[derive(Clone, Copy)]
-struct Running {
-    partition: PartitionId,
-    db: u8,
-    /// The memory that it will free.
-    bytes: u64,
-}
-
-/// The hand of the clock that evicts pages.
-#[derive(Default)]
-struct PageClock {
-    partition: u16,
-    cursor: PageCursor,
-}
-
-impl PageClock {
-    /// Evicts pages until `bytes` are freed, or every page has had its second chance. Returns the bytes freed.
-    fn evict(&mut self, keyspace: &Keyspace, bytes: u64, now: TimeMs) -> u64 {
-        let (mut freed, mut passed_count) = (0, 0);
-        while freed < bytes && passed_count <= 2 * keyspace.partition_count() {
-            let mut partition = keyspace.lock(PartitionId(self.partition));
-            let step =
-                (0 < partition.page_bytes()).then(|| partition.evict_pages(std::mem::take(&mut self.cursor), now));
-            freed += step.as_ref().map_or(0, |step| step.bytes as u64);
-            let next = step.and_then(|step| step.next);
-            if next.is_none() {
-                self.partition = (self.partition + 1) % keyspace.partition_count();
-                passed_count += 1;
-            }
-            self.cursor = next.unwrap_or_default();
-        }
-        freed
-    }
-}
 
 impl Node {
     pub(crate) fn page_writer(&self) -> PageWriter<'_> {

@@ -10,36 +10,12 @@
 use crate::manifest::Features;
 use crate::node::Node;
 use env::Clock;
-use journal::SegmentId;
-use std::collections::VecDeque;
+use journal::{Position, SegmentId};
 
-/// A segment is kept for this long after it was sealed. A caller's horizon is up to five seconds old, and it waits ten for a leader.
-const KEPT_NS: u64 = 15_000_000_000;
 /// No older segment is kept once the kept ones have this size.
 const KEPT_BYTES_MAX: u64 = 256 << 20;
 /// With less free space, none is kept.
 const FREE_BYTES_MIN: u64 = 4 * KEPT_BYTES_MAX;
-
-/// The segments that were active within [`KEPT_NS`], each with the time at which that was first seen. The oldest is first.
-#[derive(Default)]
-pub(crate) struct RecentSegments(VecDeque<(SegmentId, u64)>);
-
-impl RecentSegments {
-    fn note(&mut self, active: SegmentId, now_ns: u64) {
-        // A snapshot may have replaced the journal.
-        self.0.retain(|(id, _)| *id <= active);
-        if self.0.back().is_none_or(|(last, _)| *last < active) {
-            self.0.push_back((active, now_ns));
-        }
-        while self.0.get(1).is_some_and(|(_, sealed_ns)| sealed_ns + KEPT_NS <= now_ns) {
-            self.0.pop_front();
-        }
-    }
-
-    fn first(&self) -> Option<SegmentId> {
-        self.0.front().map(|(id, _)| *id)
-    }
-}
 
 impl Node {
     /// Notes which segment is active. A late call only keeps the previous ones longer.
@@ -72,11 +48,35 @@ impl Node {
         }
         first
     }
+
+    /// The position from which the log is kept for members that are behind: [`Node::recent_start`], unless a damaged
+    /// segment waits for its removal.
+    pub(crate) fn log_keep(&self) -> Position {
+        let after = |id: journal::SegmentId| Position { segment: id.next(), offset: journal::HEADER_BYTES };
+        self.recent_start().max(self.abandoned_segments().pop().map_or(Position::ZERO, after))
+    }
+
+    /// The start of the segment that is about [`LOG_KEEP_BYTES`] before the end.
+    pub(crate) fn recent_start(&self) -> Position {
+        let (mut bytes, mut keep) = (0, Position::ZERO);
+        for segment in self.journal.segments().into_iter().rev() {
+            bytes += segment.bytes;
+            keep = Position { segment: segment.id, offset: journal::HEADER_BYTES };
+            if LOG_KEEP_BYTES <= bytes {
+                break;
+            }
+        }
+        keep
+    }
 }
+
+/// Bytes of journal kept for members that are behind. A member that is further behind gets a snapshot.
+pub(crate) const LOG_KEEP_BYTES: u64 = 1 << 30;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::recent_segments::{KEPT_NS, RecentSegments};
 
     #[test]
     fn a_segment_is_recent_until_its_successor_is_old() {

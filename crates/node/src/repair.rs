@@ -13,18 +13,20 @@
 //! Deliberately not here: asking other replicas (`cluster/copies`), and the entries that a follower cannot apply
 //! (`cluster/stall.rs`).
 
-use crate::cluster::copies::{Moment, NoCopy, Peers};
+use crate::cluster::copies::Peers;
+use crate::cluster::copies::message::Moment;
 use crate::node::Node;
+use crate::state::repairs::{DamagedSegment, LostValue, NoCopy, PATIENCE};
 use base::PartitionId;
 use env::Clock;
 use journal::{Damage, DamagedRange, Position, ReadMode, RecordKind, SegmentId};
 use keyspace::index::entry::{EntryRef, Stored};
 use keyspace::record::fetch;
 use keyspace::{PHYSICAL_DB_COUNT, Partition, Spilled};
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use parking_lot::MutexGuard;
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
@@ -35,8 +37,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The lower bound while another replica may have a good copy soon, and how long a command waits for that.
 const PENDING_PAUSE_MIN: Duration = Duration::from_millis(200);
 const PENDING_WAIT_MAX: Duration = Duration::from_secs(5);
-/// After this time, damage that only a new copy of all data can repair is reported as such.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// Longest wait of a command for a repair, and how often it checks.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -46,57 +46,6 @@ const BUCKETS_PER_LOCK: usize = 256;
 const REMOVED_MAX: usize = 1024;
 /// The most lost values of one segment whose keys are logged.
 const LOGGED_KEYS_MAX: usize = 20;
-
-/// The damage that a node knows of.
-#[derive(Default)]
-pub(crate) struct Repairs {
-    /// Held during a round.
-    round: Mutex<()>,
-    count: AtomicU64,
-    segments: Mutex<BTreeMap<SegmentId, DamagedSegment>>,
-    /// The last segments that were damaged when compaction took them, the newest last.
-    removed: Mutex<VecDeque<SegmentId>>,
-}
-
-impl Repairs {
-    /// The repairs so far. Unlike the counter for metrics, it is never moved to shard 0.
-    pub(crate) fn count(&self) -> u64 {
-        self.count.load(Ordering::Acquire)
-    }
-
-    /// Acts as a round that has taken the suspects.
-    #[cfg(test)]
-    pub(crate) fn begin_round(&self) -> MutexGuard<'_, ()> {
-        self.round.lock()
-    }
-
-    /// Whether the segment with this path, which no longer exists, was damaged.
-    pub(crate) fn has_removed(&self, path: &str) -> bool {
-        let is_it = |id: &SegmentId| journal::segment_path(*id) == path;
-        self.segments.lock().keys().any(is_it) || self.removed.lock().iter().any(is_it)
-    }
-}
-
-#[derive(Clone, Default)]
-struct DamagedSegment {
-    /// That of the journal.
-    generation: u64,
-    ranges: Vec<DamagedRange>,
-    /// The ranges that no other replica can restore in place.
-    unrestorable: BTreeSet<Position>,
-    /// What the last round could not repair; `None` until a round has seen the whole live state.
-    lost: Option<Vec<LostValue>>,
-    /// Since when healthy replicas have been unable to copy one of these.
-    refused_since: Option<Instant>,
-    due_ns: u64,
-}
-
-#[derive(Clone, Copy)]
-struct LostValue {
-    position: Position,
-    is_page: bool,
-    reason: NoCopy,
-}
 
 /// The damage of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -398,27 +347,5 @@ impl Node {
                 Err(_) => _ = segment.unrestorable.insert(at),
             }
         }
-    }
-}
-
-impl DamagedSegment {
-    fn has(&self, at: Position) -> bool {
-        let index = self.ranges.partition_point(|range| range.offsets.end <= at.offset);
-        self.ranges.get(index).is_some_and(|range| range.contains(at))
-    }
-
-    /// Whether a lost value waits for a replica that is down, busy or behind.
-    fn is_pending(&self) -> bool {
-        self.lost.iter().flatten().any(|lost| matches!(lost.reason, NoCopy::Unreachable | NoCopy::Changed))
-    }
-
-    fn is_abandoned(&self) -> bool {
-        self.lost.as_ref().is_some_and(Vec::is_empty)
-    }
-
-    fn first_error(&self) -> Option<String> {
-        let lost = self.lost.as_ref()?.first()?;
-        let range = self.ranges.iter().find(|range| range.contains(lost.position))?;
-        Some(format!("{}; {}", range.error(), lost.reason))
     }
 }

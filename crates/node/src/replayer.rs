@@ -6,9 +6,8 @@
 //! ```
 //! Values and pages can be written only to an open journal, and pages can be read only from one.
 
-use crate::cold_keys::{self, KEY_COUNT_MIN};
+use crate::key_eviction::{KEY_COUNT_MIN, evict, evictable_bytes};
 use crate::memory_limit::MemoryLimit;
-use crate::open::Progress;
 use base::{PartitionId, Reader, TimeMs, Version};
 use journal::{BoxError, Journal, Offline, Position, ReadMode, Record, Replay};
 use keyspace::database::PieceLimits;
@@ -119,7 +118,7 @@ impl<'r> LiveState<'r> {
         }
         let (keyspace, wanted_bytes) = (self.keyspace, self.used_bytes_max / 8 * 7);
         let excess = || (keyspace.accounted().used_bytes as u64).saturating_sub(wanted_bytes);
-        if 0 < cold_keys::evictable_bytes(keyspace, KEY_COUNT_MIN, wanted_bytes, 0) {
+        if 0 < evictable_bytes(keyspace, KEY_COUNT_MIN, wanted_bytes, 0) {
             let clock =
                 AccessClock { seconds: self.now.0 as u64 / 1000, frequency: self.limit.frequency(), random: excess() };
             let eviction = Eviction {
@@ -131,7 +130,7 @@ impl<'r> LiveState<'r> {
                 between_steps: &|| (),
             };
             // If no file can be written, the keys stay. The running node reports why.
-            _ = cold_keys::evict(keyspace, excess(), wanted_bytes, &eviction);
+            _ = evict(keyspace, excess(), wanted_bytes, &eviction);
         }
         for _ in keyspace.ids().take_while(|_| 0 < excess()) {
             let mut partition = keyspace.lock(PartitionId(self.hand));
@@ -210,3 +209,14 @@ impl Replay for Replayer<'_> {
         self.progress.journal(done_bytes, total_bytes);
     }
 }
+
+/// Receives progress reports while a directory is opened, which takes a while for a large one.
+pub trait Progress: Sync {
+    /// `done` of `total` checkpoints are loaded.
+    fn checkpoints(&self, _done: u64, _total: u64) {}
+    /// `done` of `total` bytes of the journal are replayed.
+    fn journal(&self, _done_bytes: u64, _total_bytes: u64) {}
+}
+
+/// Ignores the progress.
+impl Progress for () {}

@@ -12,15 +12,12 @@
 //! Deliberately not here: the journal (`journal_scrub.rs`), files in quarantine (`scrub_quarantine.rs`), and `larder check`, which reads everything at once.
 
 use crate::node::Node;
-use crate::rounds::{Round, Rounds};
-use crate::scrub_quarantine::QuarantineCheck;
+use crate::state::scrub::State;
 use base::BlobFileId;
-use blobs::{BLOCK_BYTES, BlobFile, ReadError};
+use blobs::{BLOCK_BYTES, ReadError};
 use env::{Clock, ReadMode};
-use parking_lot::Mutex;
 use std::io;
-use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The time for a round over all files. `DIR_MS` is the time for one directory.
@@ -31,29 +28,6 @@ const DIR_MS: u64 = ROUND_TIME.as_millis() as u64 / DIR_COUNT;
 pub(crate) const BYTES_PER_SECOND_MAX: u64 = 20_000_000;
 const TURN_TIME: Duration = Duration::from_millis(100);
 pub(crate) const TURN_BYTES_MAX: u64 = BYTES_PER_SECOND_MAX * TURN_TIME.as_millis() as u64 / 1_000;
-
-/// The state of the scrubber, which verifies the checksums of all blob files periodically.
-#[derive(Default)]
-pub struct Scrub {
-    state: Mutex<State>,
-    pub(crate) rounds: Rounds,
-    /// Bytes that were read since the start.
-    pub read_bytes: AtomicU64,
-}
-
-#[derive(Default)]
-struct State {
-    /// The next directory to read, as a count of `DIR_MS` periods since 1970. 0 before the first turn.
-    due_next: u64,
-    /// The requested round, and its directories that are left.
-    round: Option<(Round, RangeInclusive<u8>)>,
-    /// The unread files of the current directory, and the open file with its next block.
-    ids: Vec<BlobFileId>,
-    open: Option<(BlobFile, u64)>,
-    block: Vec<u8>,
-    turned_ns: u64,
-    quarantine: QuarantineCheck,
-}
 
 impl Node {
     /// Verifies the blocks that are due, within the rate limit.

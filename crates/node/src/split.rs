@@ -327,13 +327,6 @@ impl Split<Node> {
     }
 }
 
-impl Node {
-    /// Whether this is a child that is not activated yet.
-    pub fn is_being_filled(&self) -> bool {
-        self.keyspace.share() == Share::NONE
-    }
-}
-
 impl SplitHost for Node {
     fn keyspace(&self) -> &Keyspace {
         &self.keyspace

@@ -5,13 +5,14 @@
 //! Invariant: a replica's memory grows, and its keys get deadlines, only when its journal is written, applied or read.
 
 use crate::cluster::Cluster;
+use crate::expiry::IDLE_AFTER;
+use crate::manifest::Features;
 use crate::node::Node;
 use crate::pool::Next;
 use journal::Position;
+use replication::Role;
 use std::time::Duration;
 
-/// A replica is idle after this time without activity. It then does a turn this often, and at its next deadline.
-pub(crate) const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// How often an active replica measures the partitions outside its share.
 const COUNT_ALL_EVERY: Duration = Duration::from_secs(1);
 /// The periods at which the timers of several replicas wake together, longest first.
@@ -61,5 +62,27 @@ impl Timer {
         let pause = pause.min(Duration::from_nanos(self.expiry_due_ns.saturating_sub(env::monotonic_ns())));
         let period = PERIODS.into_iter().find(|period| *period <= pause && !node.is_main);
         period.map_or_else(|| Next::after(pause), Next::tick)
+    }
+}
+
+impl Node {
+    /// Whether this node compares its clock with those of other voters.
+    pub fn compares_clocks(&self) -> bool {
+        let Some(cluster) = &self.cluster else { return false };
+        self.features.is_enabled(Features::CLOCK_EXCHANGE)
+            && cluster.members().list().iter().any(|member| member.role == Role::Voter && member.id != cluster.me())
+    }
+
+    /// Adopts the system clock if this node cannot ask others, and logs skew.
+    pub(crate) fn clock_turn(&self) {
+        if !self.is_main {
+            return;
+        }
+        let is_in_doubt = self.clock.report().trusted.is_none() || self.clock.step_age().is_some();
+        if is_in_doubt && !self.compares_clocks() {
+            self.clock.start();
+            self.clock.adopt_lasting_step(self.cluster.as_ref().is_none_or(crate::cluster::Cluster::serves));
+        }
+        self.clock.log_skew();
     }
 }

@@ -19,12 +19,9 @@ pub mod majority;
 mod tests;
 mod timeline;
 
-use crate::manifest::Features;
-use crate::node::Node;
 use base::TimeMs;
 use env::Clock;
 use parking_lot::Mutex;
-use replication::Role;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -160,7 +157,7 @@ impl ServerClock {
     }
 
     /// Adopts a step that has lasted for [`STEP_DELAY`]. Without `may_advance`, only if the server time does not jump.
-    fn adopt_lasting_step(&self, may_advance: bool) {
+    pub(crate) fn adopt_lasting_step(&self, may_advance: bool) {
         let (_, step_ms) = self.update(|timeline, reading| {
             let is_reached = reading.system.0 <= timeline.advance(reading).0.saturating_add_unsigned(TOLERANCE_MS);
             timeline.step_age().filter(|age| STEP_DELAY <= *age && (may_advance || is_reached))?;
@@ -184,7 +181,7 @@ impl ServerClock {
     }
 
     /// Logs when the system clock and the server time begin or cease to differ.
-    fn log_skew(&self) {
+    pub(crate) fn log_skew(&self) {
         let (report, step_age) = self.update(|timeline, _| timeline.step_age());
         let Some(skew_ms) = report.skew_ms() else { return };
         let is_skewed = TOLERANCE_MS < skew_ms.unsigned_abs();
@@ -201,27 +198,5 @@ impl ServerClock {
                 "the system clock is behind the journal; the server time runs 10% slower until the clock catches up"
             );
         }
-    }
-}
-
-impl Node {
-    /// Whether this node compares its clock with those of other voters.
-    pub fn compares_clocks(&self) -> bool {
-        let Some(cluster) = &self.cluster else { return false };
-        self.features.is_enabled(Features::CLOCK_EXCHANGE)
-            && cluster.members().list().iter().any(|member| member.role == Role::Voter && member.id != cluster.me())
-    }
-
-    /// Adopts the system clock if this node cannot ask others, and logs skew.
-    pub(crate) fn clock_turn(&self) {
-        if !self.is_main {
-            return;
-        }
-        let is_in_doubt = self.clock.report().trusted.is_none() || self.clock.step_age().is_some();
-        if is_in_doubt && !self.compares_clocks() {
-            self.clock.start();
-            self.clock.adopt_lasting_step(self.cluster.as_ref().is_none_or(crate::cluster::Cluster::serves));
-        }
-        self.clock.log_skew();
     }
 }

@@ -2,9 +2,8 @@
 //!
 //! Deliberately not here: syncing the journal and applying entries, which may take long. Heartbeats must not wait for them.
 
-use super::Cluster;
-use super::applier::Job;
 use super::last_term::LastTerm;
+use super::{Cluster, Job};
 use crate::manifest::Features;
 use crate::node::Node;
 use base::Version;

@@ -8,11 +8,13 @@
 //!
 //! Deliberately not here: what follows if damage cannot be repaired at once (`stall.rs`).
 
-use super::copies::{Moment, Peers};
+use super::copies::Peers;
+use super::copies::message::Moment;
 use super::stored_sizes::DataSizes;
 use super::{Cluster, DAMAGED_PATH};
+use crate::cluster::Job;
 use crate::node::Node;
-use crate::open::{self, OpenError};
+use crate::open::{self, OpenError, read_file};
 use crate::pool::{Next, next_tick_ns};
 use journal::{BoxError, Position, ReadMode, Record};
 use keyspace::read_ahead::ReadAhead;
@@ -33,21 +35,6 @@ const SHARD_PAUSE: Duration = Duration::from_millis(20);
 const MEASURE_EVERY_BYTES: usize = 1 << 20;
 /// While there are pages, a record counts this many times, because each small effect can read a page.
 const PAGED_FACTOR: usize = 16;
-
-/// A message to the applier.
-pub(super) enum Job {
-    Load { job: u64, entries: Vec<Entry> },
-    Apply { job: u64, entries: Vec<Entry> },
-    Stop,
-}
-
-impl Cluster {
-    pub(super) fn add_job(&self, job: Job) {
-        // The applier has ended if the node is stopping.
-        drop(self.jobs.lock().send(job));
-        self.applier.wake_at(self.applier_paused_ns.load(Ordering::Relaxed));
-    }
-}
 
 /// The applier's task: loads checkpoints and applies committed entries until the node stops.
 pub(super) fn task(jobs: mpsc::Receiver<Job>) -> impl FnMut(&Arc<Node>) -> Next {
@@ -289,5 +276,22 @@ pub(super) fn unloadable(error: OpenError) -> journal::Error {
         OpenError::Journal(error) => error,
         OpenError::Io { op, file, source } => journal::Error::Io { op, file, source },
         other => journal::Error::Visitor { at: Position::ZERO, source: other.into() },
+    }
+}
+
+impl Node {
+    /// Repairs the records that [`DAMAGED_PATH`] names. The live state must be that of the checkpoints.
+    ///
+    /// # Errors
+    /// The position of a page at which applying the log would stop the process again.
+    pub(super) fn repair_noted(&self) -> Result<(), Position> {
+        let Ok(Some(text)) = read_file(&*self.disk, DAMAGED_PATH) else { return Ok(()) };
+        let text = String::from_utf8_lossy(&text);
+        let noted: Vec<Position> = text.lines().filter_map(|line| line.parse().ok()).map(Position::from_raw).collect();
+        for at in &noted {
+            self.journal.add_suspect(*at);
+        }
+        self.repair_round(Moment::Past);
+        noted.into_iter().find(|at| self.lacks_page(*at)).map_or(Ok(()), Err)
     }
 }

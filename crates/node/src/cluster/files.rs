@@ -8,14 +8,13 @@
 //! Deliberately not here: sending it.
 
 use super::Cluster;
-use crate::checkpointer::CheckpointError;
-use crate::features::read_enabled;
 use crate::inspect;
 use crate::manifest::{Features, MANIFEST_PATH, Manifest};
 use crate::node::Node;
 use crate::open::{
-    CHECKPOINT_DIR, OpenError, OpenedMember, checkpoint_path, corrupt, io_error, read_file, read_member,
+    CHECKPOINT_DIR, OpenError, OpenedMember, checkpoint_path, corrupt, io_error, read_enabled, read_file, read_member,
 };
+use crate::state::checkpoints::CheckpointError;
 use base::BlobFileId;
 use blobs::Held;
 use env::{Clock, Disk, Entropy, File};

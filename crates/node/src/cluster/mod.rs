@@ -50,6 +50,7 @@ mod group_commit;
 mod last_term;
 mod reopen;
 mod stall;
+mod start;
 mod status;
 pub mod stored_sizes;
 mod syncer;
@@ -61,24 +62,22 @@ mod unsendable;
 mod vote_file;
 
 use crate::cluster::gate::Gate;
-use crate::node::{Node, needed};
-use crate::open::{self, OpenError, OpenedMember};
+use crate::node::Node;
+use crate::open::{OpenError, OpenedMember, corrupt_log};
 use crate::pool::{Duty, Pools, Task};
-use applier::Job;
 use bytes::Bytes;
 use driver::{Active, Input, Message};
 use journal::Position;
 use keyspace::Keyspace;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use replication::{
-    Change, Driver, Event, Frame, Lease, LogEnd, LogFault, MemberId, MemberStatus, Members, Refused, Settings,
+    Change, Driver, Entry, Event, Frame, Lease, LogEnd, LogFault, MemberId, MemberStatus, Members, Refused, Settings,
 };
 use stall::Stall;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
-use syncer::Syncer;
 use tokio::sync::watch;
 use uncommitted_tail::UncommittedTail;
 use unsendable::Unsendable;
@@ -90,8 +89,6 @@ pub use turns::Turns;
 
 /// The default election timeout. Leaders of all releases compute their leases from it, so it must never change.
 pub const ELECTION: Duration = Duration::from_secs(1);
-/// Bytes of journal kept for members that are behind. A member that is further behind gets a snapshot.
-const LOG_KEEP_BYTES: u64 = 1 << 30;
 
 /// The callbacks from a member to the process around it. They are called on the node's own threads, except `send`,
 /// which may be called on any thread. They must not block for long.
@@ -571,56 +568,18 @@ impl Cluster {
         Task::join_all(&[&self.driver, &self.applier, &self.syncer]);
         *is_running = false;
     }
+
+    pub(super) fn add_job(&self, job: Job) {
+        // The applier has ended if the node is stopping.
+        drop(self.jobs.lock().send(job));
+        self.applier.wake_at(self.applier_paused_ns.load(Ordering::Relaxed));
+    }
 }
 
 impl Node {
     /// False for a storage member of a cluster, whose keyspace is always empty, and during [`Node::reopen`].
     pub fn has_keys(&self) -> bool {
         self.cluster.as_ref().is_none_or(|cluster| cluster.has_log.load(Ordering::Acquire))
-    }
-
-    /// Begins to take part in the cluster, if this node belongs to one.
-    ///
-    /// # Panics
-    /// When called twice, or when the system cannot start a thread.
-    pub fn start_cluster(self: &Arc<Self>, hooks: Arc<dyn ClusterHooks>) {
-        let Some(cluster) = &self.cluster else { return };
-        assert!(cluster.hooks.set(hooks).is_ok(), "a member begins once");
-        self.start_cluster_tasks(cluster, &mut cluster.is_running.lock());
-    }
-
-    fn start_cluster_tasks(self: &Arc<Self>, cluster: &Cluster, is_running: &mut bool) {
-        let Start { driver, messages, jobs } = cluster.start.lock().take().expect("each driver starts once");
-        cluster.hooks().members_changed(driver.members());
-        *cluster.vote_file.lock() = VoteFile::open(&*self.disk);
-        let may_end = |node: &Node| {
-            node.is_stopping() || node.cluster.as_ref().is_some_and(|cluster| cluster.is_ending.load(Ordering::Acquire))
-        };
-        let mut syncer = Syncer::default();
-        cluster.driver.start(needed(self, "driver", may_end, driver::task(driver, messages)));
-        cluster.applier.start(needed(self, "applier", may_end, applier::task(jobs)));
-        cluster.syncer.start(needed(self, "syncer", may_end, move |node| syncer.turn(node)));
-        *is_running = true;
-    }
-
-    /// The position from which the log is kept for members that are behind: [`Node::recent_start`], unless a damaged
-    /// segment waits for its removal.
-    pub(crate) fn log_keep(&self) -> Position {
-        let after = |id: journal::SegmentId| Position { segment: id.next(), offset: journal::HEADER_BYTES };
-        self.recent_start().max(self.abandoned_segments().pop().map_or(Position::ZERO, after))
-    }
-
-    /// The start of the segment that is about [`LOG_KEEP_BYTES`] before the end.
-    pub(crate) fn recent_start(&self) -> Position {
-        let (mut bytes, mut keep) = (0, Position::ZERO);
-        for segment in self.journal.segments().into_iter().rev() {
-            bytes += segment.bytes;
-            keep = Position { segment: segment.id, offset: journal::HEADER_BYTES };
-            if LOG_KEEP_BYTES <= bytes {
-                break;
-            }
-        }
-        keep
     }
 }
 
@@ -646,7 +605,14 @@ fn open_driver(member: OpenedMember, seed: u64, tail: Position) -> Result<Driver
     let OpenedMember { vote, members, entries, features } = member;
     let settings = Settings { election_ns: ELECTION.as_nanos() as u64, seed };
     let driver = Driver::open(settings, vote, members, entries, tail, env::monotonic_ns());
-    let mut driver = driver.map_err(|disorder| open::corrupt_log(&disorder))?;
+    let mut driver = driver.map_err(|disorder| corrupt_log(&disorder))?;
     driver.set_features(features.bits());
     Ok(driver)
+}
+
+/// A message to the applier.
+pub(super) enum Job {
+    Load { job: u64, entries: Vec<Entry> },
+    Apply { job: u64, entries: Vec<Entry> },
+    Stop,
 }

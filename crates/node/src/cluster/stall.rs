@@ -13,17 +13,13 @@
 //! written to a checkpoint.
 
 use super::Cluster;
-use super::copies::Moment;
-use crate::node::Node;
-use crate::open::read_file;
 use crate::pool::Next;
-use crate::repair::PATIENCE;
-use journal::Position;
+use crate::state::repairs::PATIENCE;
 use replication::Event;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// The file with the positions of damaged records at which the process has stopped: one [`Position::to_raw`] in decimal per line.
+/// The file with the positions of damaged records at which the process has stopped: one [`Position::to_raw`](journal::Position::to_raw) in decimal per line.
 pub const DAMAGED_PATH: &str = "DAMAGED";
 /// The pause before another load is this many times the duration of the last one, and at least [`PAUSE_MIN`].
 const PAUSE_FACTOR: u32 = 3;
@@ -96,22 +92,5 @@ impl Cluster {
     pub(crate) fn hopeless_stall(&self) -> Option<String> {
         let is_hopeless = |stall: &&Stall| stall.led_since.is_some_and(|since| PATIENCE <= since.elapsed());
         self.stall.lock().as_ref().filter(is_hopeless).map(|stall| stall.reason.clone())
-    }
-}
-
-impl Node {
-    /// Repairs the records that [`DAMAGED_PATH`] names. The live state must be that of the checkpoints.
-    ///
-    /// # Errors
-    /// The position of a page at which applying the log would stop the process again.
-    pub(super) fn repair_noted(&self) -> Result<(), Position> {
-        let Ok(Some(text)) = read_file(&*self.disk, DAMAGED_PATH) else { return Ok(()) };
-        let text = String::from_utf8_lossy(&text);
-        let noted: Vec<Position> = text.lines().filter_map(|line| line.parse().ok()).map(Position::from_raw).collect();
-        for at in &noted {
-            self.journal.add_suspect(*at);
-        }
-        self.repair_round(Moment::Past);
-        noted.into_iter().find(|at| self.lacks_page(*at)).map_or(Ok(()), Err)
     }
 }

@@ -2,6 +2,7 @@
 //! (`replication/tests`, `tests/crash/cluster_rounds.py`).
 
 use super::*;
+use crate::node::needed;
 use crate::{MemoryLimit, MemoryPolicy, Options};
 use base::DbId;
 use env::{Disk, RealClock, RealEntropy};

@@ -3,9 +3,10 @@
 //! Invariant: it fails only if some member lacks the space. A member of an earlier release counts as having it.
 
 use super::message::Request;
-use super::{NoCopy, poll};
+use super::poll;
 use crate::cluster::Cluster;
 use crate::node::Node;
+use crate::state::repairs::NoCopy;
 use replication::Role;
 use std::cmp::Reverse;
 

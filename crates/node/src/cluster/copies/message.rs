@@ -11,7 +11,7 @@
 //! ```
 //! Little-endian. A node answers a request that it does not know with 3.
 
-use super::{Moment, NoCopy};
+use crate::state::repairs::NoCopy;
 use base::codec::put_bytes;
 use base::{PartitionId, Reader, Truncated, Version};
 use journal::{RecordHead, RecordKind};
@@ -139,4 +139,13 @@ pub(super) fn decode_answer(mut bytes: Vec<u8>) -> Result<Copied, NoCopy> {
         (Ok(2), _) => Err(NoCopy::Damaged),
         _ => Err(NoCopy::Unable),
     }
+}
+
+/// Which state of a key is wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Moment {
+    /// That of a replica which keeps applying its log.
+    Present,
+    /// One that the applier needs in order to continue. The other replicas have changed it since, and look in their checkpoints.
+    Past,
 }

@@ -17,11 +17,13 @@
 //! Deliberately not here: sockets ([`super::ClusterHooks::ask`]).
 
 mod allocation;
-mod message;
+pub(crate) mod message;
 mod source;
 
 use super::Cluster;
+use crate::cluster::copies::message::Moment;
 use crate::node::Node;
+use crate::state::repairs::NoCopy;
 use base::Version;
 use env::Clock;
 use journal::Position;
@@ -30,7 +32,6 @@ use keyspace::{Home, Partition, Spilled};
 use message::{BatchId, Copied, Part, Request, decode_answer};
 use replication::{MemberId, VERSION_GAP};
 use std::collections::BTreeSet;
-use std::fmt;
 use std::time::{Duration, Instant};
 
 /// Longest wait of a replica for the writes that another one has applied, and how often it checks.
@@ -38,40 +39,6 @@ const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How often a part is asked for in one round while its key changes.
 const ATTEMPTS_MAX: usize = 3;
-
-/// Why there is no good copy. The reason for several replicas is the greatest of theirs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum NoCopy {
-    /// Also if there is no other replica.
-    Damaged,
-    /// A healthy replica cannot make the copy, as one of an earlier release.
-    Unable,
-    Unreachable,
-    /// The replica does not have that version now.
-    Changed,
-    DiskFull,
-}
-
-impl fmt::Display for NoCopy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            NoCopy::Damaged => "no replica has a good copy",
-            NoCopy::Unable => "the other replicas cannot send a copy",
-            NoCopy::Unreachable => "another replica does not answer",
-            NoCopy::Changed => "no other replica has this version at the moment",
-            NoCopy::DiskFull => "the journal cannot be written",
-        })
-    }
-}
-
-/// Which state of a key is wanted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
-    /// That of a replica which keeps applying its log.
-    Present,
-    /// One that the applier needs in order to continue. The other replicas have changed it since, and look in their checkpoints.
-    Past,
-}
 
 /// The other replicas, during one round of repairs.
 pub(crate) struct Peers<'n> {

@@ -3,11 +3,13 @@
 //! Invariant: an answer states the version of what it copies, and the other replica decides whether to use it. So nothing here
 //! depends on this node's role, or on what is committed.
 
-use super::message::{BatchId, Copied, Part, Request, encode_answer};
-use super::{Moment, NoCopy, poll};
-use crate::cluster::{Cluster, LOG_KEEP_BYTES};
+use super::message::{BatchId, Copied, Moment, Part, Request, encode_answer};
+use super::poll;
+use crate::cluster::Cluster;
 use crate::node::Node;
 use crate::open::load_checkpoint_into;
+use crate::recent_segments::LOG_KEEP_BYTES;
+use crate::state::repairs::NoCopy;
 use base::{PartitionId, Version};
 use env::Clock;
 use journal::{Position, ReadMode, RecordHead, RecordKind, Reserve};
