@@ -3,99 +3,44 @@
 //!
 //! Does not know: sockets, protocols, configuration files.
 //!
-//! | file             | what it does                                                          |
-//! |------------------|-----------------------------------------------------------------------|
-//! | [`manifest`]     | the file that describes a data directory                              |
-//! | [`open`]         | builds the live state from a data directory                           |
-//! | [`unclean_stop`] | raises the versions of a single node after a crash                    |
-//! | [`version_clock`] | the versions that follow from the time, for restores                 |
-//! | [`node`]         | the node, its threads, and stopping                                   |
-//! | [`gate`]         | holds replies until the writes that they reveal are safe              |
-//! | [`fetch`]        | reads spilled values back into memory                                 |
-//! | [`clock`]        | the server time, which ignores brief jumps of the system clock        |
-//! | [`expiry`]       | removes expired keys and fields                                       |
-//! | [`checkpointer`] | writes checkpoints, and removes journal segments afterwards           |
-//! | `checkpoint_draft` | writes the checkpoint of one partition                              |
-//! | [`key_files`]    | merges, loads, verifies and removes key files                         |
-//! | `access_file`    | keeps the idle times of keys over a clean restart                     |
-//! | [`cold_keys`]    | decides when keys leave memory                                        |
-//! | [`merge`]        | moves live values out of mostly dead segments                         |
-//! | `compaction`     | frees the remaining dead space: when quiet, or with COMPACT           |
-//! | `recent_segments` | keeps the last segments of a member for a failover                   |
-//! | [`repair`]       | repairs damaged values, pages and batches                             |
-//! | [`blobs`]        | blob files, and uploads that have no blob name yet                    |
-//! | [`blob_files`]   | `larder check` verifies the blob files                                |
-//! | [`cluster`]      | runs a member of a cluster: Raft's threads, the gate, snapshots       |
-//! | [`inspect`]      | `larder check` and `larder repair`                                    |
-//! | [`memory`]       | the memory limit: spilling and eviction                               |
-//! | `memory_limit`   | its settings and thresholds                                           |
-//! | [`scrub`]        | verifies all blob files once in 30 days                               |
-//! | `journal_scrub`  | the same for segments and checkpoints                                 |
-//! | `scrub_quarantine` | puts quarantined blob files back when they can be read again        |
-//! | `rounds`         | counts the requests for a scrub or a compaction                       |
-//! | [`writers`]      | the threads that write uploads                                        |
-//! | [`split`]        | splits a new shard off this one                                       |
-//! | [`stored_keys`]  | tells whether a directory that is not in use has any data             |
-//! | [`stored_share`] | reads a shard's share from a directory that is not in use             |
-//! | [`disk_reserve`] | space and inodes that are held back for freeing more                  |
-//! | `disk_watch`     | finds out whether the data directory can be written                   |
-//! | `dead_letters`   | moves dead jobs to their dead-letter queues                           |
-//! | `pool`           | the threads that all replicas of a process share                      |
-//! | `timer`          | schedules expiry and the checks of the memory limit                   |
-//! | `sweep`          | finds the last values to spill                                        |
+//! A layer imports only those below it, which `cargo xtask tidy` checks (ADR 0086). Other crates import most modules
+//! without the name of their layer, as `node::manifest`.
+//!
+//! | layer | what it does |
+//! |---|---|
+//! | `lifecycle` | builds a node, and starts and stops its tasks |
+//! | `cluster` | applies entries, sends and installs snapshots, splits a shard |
+//! | `maintenance` | checkpoints, merges, expiry, spilling, scrubs and repairs |
+//! | `node` | the [`Node`], its gate and its features; `member` drives Raft |
+//! | `state` | the state of each task, which the node owns |
+//! | `offline` | checks and repairs a directory that no server uses |
+//! | `directory` | the manifest; builds the live state from a directory |
+//! | `memory` | the memory limit and its thresholds |
+//! | `clock` | the server time, which ignores brief jumps of the system clock |
+//! | `pool` | the threads that all replicas of a process share |
 
-mod access_file;
-mod assemble;
-pub mod blob_files;
-pub mod blobs;
-mod checkpoint_draft;
-pub mod checkpointer;
 pub mod clock;
 pub mod cluster;
-pub mod cold_keys;
-mod compaction;
-mod dead_letters;
-pub mod disk_reserve;
-mod disk_watch;
-pub mod expiry;
-pub mod features;
-pub mod fetch;
-pub mod gate;
-pub mod inspect;
-mod journal_scrub;
-mod key_eviction;
-pub mod key_files;
-pub mod manifest;
-pub mod memory;
-mod memory_limit;
-pub mod merge;
+mod directory;
+mod lifecycle;
+mod maintenance;
+mod memory;
 pub mod node;
-pub mod open;
-mod paging;
+mod offline;
 mod pool;
-pub mod process_memory;
-mod recent_segments;
-pub mod repair;
-mod replayer;
-mod rounds;
-mod running;
-mod salvaged;
-pub mod scrub;
-mod scrub_quarantine;
-pub mod split;
-pub mod staged;
 mod state;
-pub mod stored_keys;
-pub mod stored_share;
-mod sweep;
-mod timer;
-pub mod unclean_stop;
-pub mod version_clock;
-pub mod writers;
 
-pub use assemble::{Options, ShardOptions};
-pub use memory_limit::{MemoryLimit, MemoryPolicy};
+pub use clock::version_clock;
+pub use cluster::split;
+pub use directory::open::{OpenError, Opened};
+pub use directory::replayer::Progress;
+pub use directory::{manifest, open};
+pub use lifecycle::assemble::{Options, ShardOptions};
+pub use lifecycle::running::Running;
+pub use maintenance::{blobs, checkpointer, cold_keys, expiry, fetch, key_files, merge, repair, scrub};
+pub use memory::limit::{MemoryLimit, MemoryPolicy};
+pub use memory::process_memory;
 pub use node::Node;
-pub use open::{OpenError, Opened};
-pub use replayer::Progress;
-pub use running::Running;
+pub use node::{features, gate, unclean_stop};
+pub use offline::{blob_files, inspect, stored_keys, stored_share};
+pub use state::{disk_reserve, staged, writers};

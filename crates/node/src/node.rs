@@ -1,17 +1,29 @@
 //! The node: its state, and what every command asks of it.
 //!
-//! Deliberately not here: building it (`assemble.rs`), and its tasks (`running.rs`).
+//! | file | what it does |
+//! |---|---|
+//! | `gate.rs` | holds replies until the writes that they reveal are safe |
+//! | `features.rs` | records and enables features |
+//! | `unclean_stop.rs` | raises the versions of a single node after a crash |
+//! | `member/` | the node as a member of a cluster |
+//!
+//! Deliberately not here: building it and running its tasks (`lifecycle`), and their work (`maintenance`).
+
+pub mod features;
+pub mod gate;
+pub(crate) mod member;
+pub mod unclean_stop;
 
 use crate::clock::ServerClock;
-use crate::cluster::Cluster;
-use crate::disk_reserve::DiskReserve;
-use crate::manifest::Features;
-use crate::memory_limit::{MemoryLimit, MemoryPolicy};
+use crate::directory::manifest::Features;
+use crate::memory::limit::{MemoryLimit, MemoryPolicy};
+use crate::node::member::Cluster;
 use crate::pool::{Next, Pools, Task};
 use crate::state::blobs::Blobs;
 use crate::state::checkpoints::{Checkpoints, Cycles};
 use crate::state::cold_keys::ColdKeys;
 use crate::state::compaction::Compaction;
+use crate::state::disk_reserve::DiskReserve;
 use crate::state::features::EnabledFeatures;
 use crate::state::memory::Memory;
 use crate::state::paging::Paging;
@@ -82,7 +94,7 @@ pub struct Node {
     /// The result of the journal's recovery, for INFO.
     pub recovered: journal::Recovered,
     /// The directory's manifest.
-    pub manifest: crate::manifest::Manifest,
+    pub manifest: crate::directory::manifest::Manifest,
     /// What the manifest names since it was last written, if it was since the start.
     pub(crate) noted_features: Mutex<Features>,
     /// The negotiated features that this node may use.
@@ -160,7 +172,7 @@ impl Node {
         self.disk.free_bytes().ok()
     }
 
-    /// Lets the directory be opened again while this value still exists. Call it after [`Running::stop`](crate::running::Running::stop).
+    /// Lets the directory be opened again while this value still exists. Call it after [`Running::stop`](crate::lifecycle::running::Running::stop).
     pub fn unlock_directory(&self) {
         drop(self.lock.lock().take());
     }

@@ -12,13 +12,11 @@ use std::path::Path;
 
 /// Most files in an import cycle.
 const CYCLE_FILES_MAX: usize = 35;
-/// The crates that are reported, but may still have a larger cycle.
-const EXEMPT: &[&str] = &["crates/node"];
 
 /// The broken rules, as text.
 pub fn problems(sources: &[Source]) -> Vec<String> {
     let mut problems = Vec::new();
-    for src in source_folders(sources).into_iter().filter(|src| !EXEMPT.iter().any(|folder| src.starts_with(folder))) {
+    for src in source_folders(sources) {
         for cycle in cycles(&imports::graph(sources, src)).iter().filter(|cycle| CYCLE_FILES_MAX < cycle.len()) {
             let (src, count, files) = (src.display(), cycle.len(), list(cycle));
             problems.push(format!("{src}: an import cycle of {count} files, more than {CYCLE_FILES_MAX}: {files}"));

@@ -18,6 +18,7 @@ pub mod majority;
 #[cfg(test)]
 mod tests;
 mod timeline;
+pub mod version_clock;
 
 use base::TimeMs;
 use env::Clock;

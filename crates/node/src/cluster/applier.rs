@@ -8,13 +8,12 @@
 //!
 //! Deliberately not here: what follows if damage cannot be repaired at once (`stall.rs`).
 
-use super::copies::Peers;
-use super::copies::message::Moment;
-use super::stored_sizes::DataSizes;
-use super::{Cluster, DAMAGED_PATH};
-use crate::cluster::Job;
+use crate::directory::open::{self, OpenError, read_file};
+use crate::maintenance::copies::Peers;
+use crate::maintenance::copies::message::Moment;
 use crate::node::Node;
-use crate::open::{self, OpenError, read_file};
+use crate::node::member::stored_sizes::DataSizes;
+use crate::node::member::{Cluster, DAMAGED_PATH, Job};
 use crate::pool::{Next, next_tick_ns};
 use journal::{BoxError, Position, ReadMode, Record};
 use keyspace::read_ahead::ReadAhead;

@@ -3,8 +3,8 @@
 //! Invariants: a partition is locked only for a bounded amount of work, and not while a value is read. A spilled
 //! value stays spilled, and no key's access clock moves. Pages are read ahead of each step, and evicted as usual.
 
-use super::Cluster;
 use crate::node::Node;
+use crate::node::member::Cluster;
 use base::{PartitionId, Version};
 use journal::{Position, ReadMode};
 use keyspace::checksums::{KeyChecksum, KeyId, Listed, ValueChecksum};

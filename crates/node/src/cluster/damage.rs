@@ -5,8 +5,8 @@
 //! Deliberately not here: repairing the damage (`repair.rs`).
 
 use super::files::CopiedFile;
+use crate::directory::open::CHECKPOINT_DIR;
 use crate::node::Node;
-use crate::open::CHECKPOINT_DIR;
 
 impl Node {
     /// Describes the damage if a file of [`Node::copy_files`] has a wrong checksum. The node then repairs it.

@@ -7,13 +7,13 @@
 //!
 //! Deliberately not here: sending it.
 
-use super::Cluster;
-use crate::inspect;
-use crate::manifest::{Features, MANIFEST_PATH, Manifest};
-use crate::node::Node;
-use crate::open::{
+use crate::directory::manifest::{Features, MANIFEST_PATH, Manifest};
+use crate::directory::open::{
     CHECKPOINT_DIR, OpenError, OpenedMember, checkpoint_path, corrupt, io_error, read_enabled, read_file, read_member,
 };
+use crate::node::Node;
+use crate::node::member::Cluster;
+use crate::offline::inspect;
 use crate::state::checkpoints::CheckpointError;
 use base::BlobFileId;
 use blobs::Held;
@@ -202,7 +202,7 @@ pub fn rescue(disk: &Arc<dyn Disk>, entropy: &dyn Entropy) -> Result<Option<(Mem
     let rescued = members.rescue(vote.member, cluster).map_err(|damaged| corrupt(MEMBERS_PATH, 0, damaged.0))?;
     // A damaged log is repaired after the rescue.
     let manifest = read_file(&**disk, MANIFEST_PATH)?.and_then(|bytes| Manifest::decode(&bytes).ok());
-    let end = manifest.and_then(|manifest| crate::blob_files::log_end(disk, manifest.partition_count).ok());
+    let end = manifest.and_then(|manifest| crate::offline::blob_files::log_end(disk, manifest.partition_count).ok());
     let rescued = rescued.ignoring_changes_through(end.map_or(0, |end| end.index));
     for (path, bytes) in [(MEMBERS_PATH, rescued.encode()), (VOTE_PATH, vote.rescue(cluster).encode())] {
         env::write_whole(&**disk, path, &bytes).map_err(|error| io_error("write", path, error))?;

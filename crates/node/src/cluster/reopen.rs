@@ -11,9 +11,9 @@
 //! - No checkpoint is written from the withdrawal until the applier has loaded the new state.
 
 use super::applier::unloadable;
-use super::{Cluster, open_driver};
+use crate::directory::open::{self, Data, Loading, OpenError};
 use crate::node::Node;
-use crate::open::{self, Data, Loading, OpenError};
+use crate::node::member::{Cluster, open_driver};
 use journal::{Position, SegmentId, Suspended};
 use std::io;
 use std::sync::Arc;

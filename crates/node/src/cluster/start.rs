@@ -1,8 +1,9 @@
 //! Starts the tasks of a member: the driver, the applier and the syncer.
 
-use crate::cluster::syncer::Syncer;
-use crate::cluster::vote_file::VoteFile;
-use crate::cluster::{Cluster, ClusterHooks, Start, applier, driver};
+use crate::cluster::applier;
+use crate::node::member::syncer::Syncer;
+use crate::node::member::vote_file::VoteFile;
+use crate::node::member::{Cluster, ClusterHooks, Start, driver};
 use crate::node::{Node, needed};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

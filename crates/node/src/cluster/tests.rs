@@ -1,16 +1,21 @@
 //! The only member of a cluster, with its threads, on a simulated disk. Deliberately not here: several members
 //! (`replication/tests`, `tests/crash/cluster_rounds.py`).
 
-use super::*;
-use crate::node::needed;
-use crate::{MemoryLimit, MemoryPolicy, Options};
+use super::{ClusterHooks, applier};
+use crate::MemoryLimit;
+use crate::MemoryPolicy;
+use crate::Options;
+use crate::node::member::actions;
+use crate::node::{Node, needed};
 use base::DbId;
 use env::{Disk, RealClock, RealEntropy};
 use journal::{SEGMENT_BYTES_MIN, SyncMode};
 use keyspace::database::PieceLimits;
 use keyspace::{Begin, Tx};
-use replication::{Member, Role};
+use replication::{Change, Frame, LogFault, Member, MemberId, Members, Role};
 use sim::{Fault, SimDisk};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Nobody else is there.
 struct NoPeers;
@@ -68,7 +73,7 @@ fn leader_on(disk: &SimDisk) -> Arc<Node> {
 #[test]
 fn features_that_this_release_lacks_are_neither_accepted_nor_enabled() {
     let disk = SimDisk::new();
-    let (node, unknown) = (open(&disk), crate::manifest::Features::from_bits(1 << 4));
+    let (node, unknown) = (open(&disk), crate::directory::manifest::Features::from_bits(1 << 4));
     let before = node.manifest_now();
     assert!(node.accept_features(unknown).is_err() && node.enable_features(unknown).is_err());
     assert!(!node.features.is_enabled(unknown));
@@ -79,7 +84,7 @@ fn features_that_this_release_lacks_are_neither_accepted_nor_enabled() {
 #[test]
 fn a_single_node_enables_features_only_after_its_manifest_has_them() {
     let disk = SimDisk::new();
-    let (node, all) = (open(&disk), crate::manifest::Features::NEGOTIATED);
+    let (node, all) = (open(&disk), crate::directory::manifest::Features::NEGOTIATED);
     disk.inject(Fault::Descriptors);
     assert!(node.upgrade_at_start().is_err());
     assert_eq!(node.features.pending(), all);
@@ -92,7 +97,7 @@ fn a_single_node_enables_features_only_after_its_manifest_has_them() {
 
 #[test]
 fn a_new_shard_has_only_the_features_that_its_cluster_has_enabled() {
-    use crate::manifest::Features;
+    use crate::directory::manifest::Features;
     let (main, disk) = (open(&SimDisk::new()), SimDisk::new());
     main.enable_features(Features::SHARDS).expect("the disk has room");
     let shard = open_as(&disk, Some(crate::ShardOptions { main: &main, selection: None }));
@@ -220,8 +225,8 @@ fn a_needed_thread_that_ends_calls_the_fatal_hook() {
 fn a_vote_is_stored_while_no_file_can_be_created() {
     let disk = SimDisk::new();
     open(&disk).form_cluster("", &RealEntropy).expect("the disk has room");
-    let stored = || crate::open::read_member(&disk).expect("it is a member").vote;
-    let mut file = super::vote_file::VoteFile::open(&disk);
+    let stored = || crate::directory::open::read_member(&disk).expect("it is a member").vote;
+    let mut file = crate::node::member::vote_file::VoteFile::open(&disk);
     for (id, is_refused) in [(2, true), (3, false), (4, true)] {
         let vote = replication::Vote::new(stored().cluster, MemberId(id));
         if is_refused {

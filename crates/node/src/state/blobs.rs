@@ -1,8 +1,8 @@
 //! The blob files of a node, and the uploads that have no blob name yet.
 
-use crate::staged::StagedFiles;
 use crate::state::scrub::Scrub;
-use crate::writers::Writers;
+use crate::state::staged::StagedFiles;
+use crate::state::writers::Writers;
 use blobs::{Store, Unnamed};
 use journal::Position;
 use keyspace::Keyspace;

@@ -2,7 +2,7 @@
 //!
 //! Deliberately not here: writing them (`checkpointer.rs`).
 
-use crate::open::Installed;
+use crate::directory::open::Installed;
 use base::TimeMs;
 use journal::Position;
 use keyspace::checkpoint::Header;

@@ -1,6 +1,6 @@
 //! Whether keys are leaving memory.
 
-use crate::key_eviction::KEY_COUNT_MIN;
+use crate::memory::key_eviction::KEY_COUNT_MIN;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};

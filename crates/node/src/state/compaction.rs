@@ -1,6 +1,6 @@
 //! The requests for compaction, and its progress.
 
-use crate::rounds::Rounds;
+use crate::state::rounds::Rounds;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What compaction shares with other threads.

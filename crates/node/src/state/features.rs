@@ -1,6 +1,6 @@
 //! The features that a node may use. All its replicas share them.
 
-use crate::manifest::Features;
+use crate::directory::manifest::Features;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 

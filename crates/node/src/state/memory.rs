@@ -1,7 +1,7 @@
 //! The memory limit in force, the last measurement, and whether writes are refused or throttled.
 
-use crate::memory_limit::{MemoryLimit, MemoryPolicy};
-use crate::sweep::Sweep;
+use crate::memory::limit::{MemoryLimit, MemoryPolicy};
+use crate::state::sweep::Sweep;
 use keyspace::Share;
 use keyspace::index::access::Frequency;
 use parking_lot::{Mutex, RwLock};

@@ -1,7 +1,7 @@
 //! The progress of the scrubs: that of the blob files, and that of segments and checkpoints.
 
-use crate::rounds::{Round, Rounds};
-use crate::scrub_quarantine::QuarantineCheck;
+use crate::state::rounds::{Round, Rounds};
+use crate::state::scrub_quarantine::QuarantineCheck;
 use base::BlobFileId;
 use blobs::BlobFile;
 use parking_lot::Mutex;
