@@ -37,4 +37,4 @@ pub mod verify;
 
 pub use self::membership::split_brain::{Counterpart, SplitBrainWatch};
 pub use self::membership::startup::{Membership, OpenedNode, open};
-pub use self::start::{hooks, start};
+pub use self::start::{set_hooks, start};

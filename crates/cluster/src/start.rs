@@ -22,10 +22,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::runtime::Handle;
 
-/// The hooks of a process. A single node needs them, too.
-pub fn hooks(server: &Server, operations: Arc<dyn Operations>) -> Hooks {
+/// Gives a process its hooks. A single node needs them, too.
+pub fn set_hooks(server: &Server, operations: Arc<dyn Operations>) {
     let (router, remote_blobs) = (Arc::clone(ShardManager::of(server)), Arc::clone(Placer::of(server)));
-    Hooks { router, remote_blobs, admin: Arc::new(Admin), operations }
+    server.process.set_hooks(Hooks { router, remote_blobs, admin: Arc::new(Admin), operations });
+    service::forwarding::set_forwarder(&crate::shards::router::ToLeader);
 }
 
 /// Starts taking part in the cluster. This ends when the returned value is dropped.

@@ -16,7 +16,7 @@ use node::Node;
 use node::cluster::stored_sizes::DataSizes;
 use service::Server;
 use service::allowance::{Allowance, Allowances, Subject};
-use service::live_settings::{memory_limit, set_memory_limit};
+use service::memory_limit::{memory_limit, set_memory_limit};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 

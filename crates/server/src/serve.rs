@@ -261,7 +261,7 @@ async fn serve_node(
 ) -> Stopped {
     let credentials = membership.as_ref().map(Membership::credentials);
     let server = Server::new(Process::new(settings, users, tls, credentials), Arc::clone(&node));
-    server.process.set_hooks(cluster::hooks(&server, Arc::new(ops::operations::Ops)));
+    cluster::set_hooks(&server, Arc::new(ops::operations::Ops));
     let scripts = Arc::clone(server.scripts());
     let failed = |exit, checkpoint| Stopped { exit, checkpoint, scripts: Arc::clone(&scripts), restarts: false };
     let unix_socket = match unix_socket {

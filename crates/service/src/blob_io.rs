@@ -20,10 +20,11 @@ mod watch;
 
 pub use crate::server::blobs::{blob_info, remote, volume};
 pub use blobs::{Md5, ReadError, Unnamed};
+pub use net::tasks::run_blocking;
 
 use self::download::BlobReader;
 use self::remote::FileLease;
-use self::upload::{Checksummer, REWRITE_COUNT_MAX, run_blocking};
+use self::upload::{Checksummer, REWRITE_COUNT_MAX};
 use crate::Server;
 use crate::shards::LEADER_WAIT_MAX;
 use base::BlobFileId;

@@ -16,7 +16,6 @@
 //! | `executor/state.rs` | what an executor remembers of its connection, its request and its command |
 //! | `executor/calls.rs` | the API for protocols: one command, or a transaction |
 //! | `executor/blocking.rs` | blocking commands that can be cancelled |
-//! | `executor/error.rs` | typed errors |
 //! | `executor/permissions.rs` | permission checks without running a command |
 //! | `executor/quotas.rs` | the quotas of users |
 //! | `executor/root.rs` | the server's own user |
@@ -48,7 +47,6 @@ mod blocking;
 mod callee;
 mod calls;
 mod commit;
-mod error;
 mod fetch;
 mod first_node;
 pub mod first_node_call;
@@ -77,7 +75,6 @@ mod waits;
 pub use self::blocking::{Completed, Pending, Started};
 pub use self::callee::{Arrived, Link, run_batch, run_call};
 pub use self::commit::{CommitError, CommitToken};
-pub use self::error::{CallError, ErrorCode, ErrorReply, OrEnded};
 pub(crate) use self::mode::{Handoff, Mode};
 pub(crate) use self::observe::NestedObserver;
 pub use self::permissions::{may, may_with_other_keys, readable_keys};
@@ -85,7 +82,8 @@ pub use self::resolve::renamed_refusal;
 pub use self::root::root;
 pub(crate) use self::run::Progress;
 pub(crate) use self::state::DuringPause;
-pub use self::waits::{NO_LEADER, Transport};
+pub use self::waits::Transport;
+pub use crate::error::{CallError, ErrorCode, ErrorReply, NO_LEADER, OrEnded};
 
 use self::state::{PerCommand, PerConnection, PerRequest};
 use crate::Server;

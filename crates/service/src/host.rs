@@ -52,7 +52,7 @@ impl Server {
             && !self.main().uses_catalog()
         {
             self.process.users.set_default_password(password.text.as_bytes());
-            self.process.catalog.own_password.lock().clone_from(&password.text);
+            self.process.catalog().own_password.lock().clone_from(&password.text);
         }
         for setting in changed {
             self.setting_changed(setting.name);
@@ -156,7 +156,7 @@ impl Host for Server {
     fn has_old_catalog(&self, member: u64) -> bool {
         let is_follower =
             self.main().node.cluster.as_ref().is_some_and(|cluster| cluster.serves() && cluster.me().0 != member);
-        let confirmed = self.process.catalog.confirmed.lock().get(&member).copied().unwrap_or(0);
+        let confirmed = self.process.catalog().confirmed.lock().get(&member).copied().unwrap_or(0);
         is_follower && confirmed < version(&self.committed_rows())
     }
 
@@ -320,7 +320,7 @@ impl Host for Server {
             tables: filled.map(|(number, figures)| (DbId(number as u8), figures.table_bytes)).collect(),
             key_count: dbs.iter().map(|db| db.key_count).sum(),
             limit_bytes: self.settings.memory_bytes_max(),
-            effective_limit_bytes: crate::live_settings::memory_limit(&self.settings).bytes_max,
+            effective_limit_bytes: crate::memory_limit::memory_limit(&self.settings).bytes_max,
         }
     }
 

@@ -1,33 +1,42 @@
 //! A running server: it accepts clients, and runs their commands in the replicas of this node.
 //!
-//! | to understand | start at |
+//! A layer imports only those below it, which `cargo xtask tidy` checks.
+//!
+//! | layer | what it does |
 //! |---|---|
-//! | what exists once, and what each replica has | [`Process`], [`Server`]; [`live_settings`] configures both |
-//! | how a command runs | [`executor`]; [`host`] has what commands need from the server |
-//! | which shard has a key | [`shards`] |
-//! | what this crate asks of `cluster` and `ops` | [`hooks`], [`forwarding`] |
-//! | a connection | [`listener`], [`socket`], [`protocol`], `resp` |
-//! | the bytes of blobs | [`blob_io`] |
-//! | users and cluster settings | [`users`], [`catalog`], [`browser`] |
-//! | the limits on memory outside `maxmemory` | [`memory`] |
-//! | the room above the limits after an upgrade | [`allowance`] |
-//! | INFO and readiness | [`stats`], [`readiness`], [`alarms`] |
+//! | [`live_settings`] | passes changed settings to the layers below |
+//! | [`unix_socket`], [`listener`], `accepted` | accept connections, and give each to its protocol |
+//! | `resp` | serves a RESP connection |
+//! | [`forwarding`], [`proxied_session`] | let a leader serve a connection, or the session of an AMQP client |
+//! | [`deleted_users`] | revokes the access keys of deleted users |
+//! | [`executor`] | runs commands, on this node or in calls |
+//! | [`host`] | what commands need from the server |
+//! | [`alarms`], [`stats`] | INFO, and what blocks writes |
+//! | [`catalog`], [`users`] | users and cluster settings |
+//! | [`memory`] | the limits on memory outside `maxmemory` |
+//! | [`blob_io`] | the bytes of blobs |
+//! | [`server`] | what exists once ([`Process`]) and for each replica ([`Server`]); the traits [`protocol::Protocol`] and [`hooks`] |
+//! | [`memory_limit`], [`allowance`] | the limit of keys and values, and the room above it after an upgrade |
+//! | [`user_record`], [`role`], [`browser`], [`signals`], `error`, [`socket`] | parts that need no server |
 //!
 //! Deliberately not here: data (`keyspace`), what commands do (`commands`), the node's own threads (`node`), the list of
 //! connections (`clients`), other nodes (`cluster`), and backups (`ops`).
 
+mod accepted;
 pub mod alarms;
 pub mod allowance;
 pub mod blob_io;
 pub mod browser;
 pub mod catalog;
 pub mod deleted_users;
+mod error;
 pub mod executor;
 pub mod forwarding;
 pub mod host;
 pub mod listener;
 pub mod live_settings;
 pub mod memory;
+pub mod memory_limit;
 pub mod proxied_session;
 mod resp;
 pub mod role;
@@ -36,6 +45,7 @@ pub mod signals;
 pub mod socket;
 pub mod stats;
 pub mod unix_socket;
+pub mod user_record;
 pub mod users;
 
 pub use self::server::process::Process;

@@ -1,15 +1,17 @@
 //! Ports: accepts connections of every protocol, with and without TLS, refuses them beyond `maxclients`, and closes
 //! idle ones.
 
-use crate::Server;
+use crate::error::TOO_MANY_CLIENTS;
 use crate::protocol::Accepted;
 use crate::socket;
+use crate::{Process, Server};
 use clients::Client;
 use clients::failures::Failure;
 use clients::statistics::Counter;
 use config::{Port, Settings};
 use engine::acl::Account;
 use net::stream::Stream;
+use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::fmt;
 use std::future::poll_fn;
@@ -131,8 +133,6 @@ pub struct Listening {
     socket: Arc<TcpListener>,
 }
 
-/// The RESP reply when there are too many clients.
-pub(crate) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 /// The HTTP answer when there are too many clients.
 const HTTP_TOO_MANY_CLIENTS: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
@@ -164,15 +164,26 @@ pub fn listen_on_reserved(reserved: Vec<Reserved>) -> Result<Vec<Listening>, Una
     reserved.into_iter().map(Reserved::listen).collect()
 }
 
+impl Process {
+    fn listeners(&self) -> &Mutex<Vec<ActiveListener>> {
+        self.extension(Mutex::default)
+    }
+
+    /// The protocol and the port number of each listener for clients.
+    pub fn ports(&self) -> Vec<(Port, u16)> {
+        self.listeners().lock().iter().map(ActiveListener::port).collect()
+    }
+}
+
 /// Begins to accept connections.
 pub fn open(server: &Arc<Server>, added: Vec<Listening>) {
     net::freeze::start();
-    open_additional(server, &mut server.process.listeners.lock(), added);
+    open_additional(server, &mut server.process.listeners().lock(), added);
 }
 
 /// Refuses new connections, so that clients and balancers try another node at once.
 pub fn close(server: &Server) {
-    server.process.listeners.lock().iter().for_each(ActiveListener::stop);
+    server.process.listeners().lock().iter().for_each(ActiveListener::stop);
 }
 
 fn open_additional(server: &Arc<Server>, listeners: &mut Vec<ActiveListener>, added: Vec<Listening>) {
@@ -189,7 +200,7 @@ fn open_additional(server: &Arc<Server>, listeners: &mut Vec<ActiveListener>, ad
 /// # Errors
 /// The address that cannot be listened on. The old listeners continue.
 pub fn listen(server: &Arc<Server>, ports: &[Port]) -> Result<(), Unavailable> {
-    let mut listeners = server.process.listeners.lock();
+    let mut listeners = server.process.listeners().lock();
     let is_new = |port, address: &SocketAddr| listeners.iter().all(|old| (old.port, old.address) != (port, *address));
     let reserved = reserve(&server.settings, ports, is_new)?;
     open_additional(server, &mut listeners, listen_on_reserved(reserved)?);

@@ -6,12 +6,12 @@
 //! Deliberately not here: enforcing the limits (`budget`).
 
 use crate::Server;
-use crate::blob_io::upload::run_blocking;
-use crate::live_settings::{memory_limit, spare_bytes, usable_bytes};
+use crate::memory_limit::{memory_limit, spare_bytes, usable_bytes};
 use budget::{Part, Shortage};
 use clients::failures::Failure;
 use clients::workers::wait_aside;
 use config::{ClientClass, SettingId};
+use net::tasks::run_blocking;
 use node::{MemoryLimit, Node};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

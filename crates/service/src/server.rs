@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `server/process.rs` | what exists once in a process |
 //! | `server/shards/` | the shard map, and what a leader keeps for the calls of other nodes |
-//! | `server/hooks.rs`, `blobs/` | what this crate needs from `cluster` and `ops` |
+//! | `server/hooks.rs`, `blobs/`, `catalog_error.rs` | what this crate needs from `cluster` and `ops` |
 //! | `server/protocol.rs` | what it needs from a protocol |
 //! | `server/forwarded_client.rs` | the state of a client, as nodes send it |
 //! | `server/readiness.rs` | whether commands can be served |
@@ -15,6 +15,7 @@
 //! Deliberately not here: running commands (`executor.rs`).
 
 pub mod blobs;
+pub(crate) mod catalog_error;
 pub mod forwarded_client;
 pub mod hooks;
 pub mod job_status;

@@ -6,7 +6,8 @@
 //! is replaced.
 
 use crate::Server;
-use crate::listener::{ACCEPT_PAUSE, BACKLOG, TOO_MANY_CLIENTS};
+use crate::error::TOO_MANY_CLIENTS;
+use crate::listener::{ACCEPT_PAUSE, BACKLOG};
 use crate::protocol::Accepted;
 use crate::socket;
 use clients::statistics::Counter;

@@ -18,6 +18,8 @@ use std::os::unix::fs::OpenOptionsExt;
 
 const ACLFILE: SettingId = SettingId::of("aclfile");
 const USERS: SettingId = SettingId::of("users");
+/// A configured row with the name of the row of `amqp-default-user`. It is never part of the catalog.
+pub(crate) const AMQP_USER_ROW: &[u8] = b"amqp-default-user";
 const AMQP_USER: SettingId = SettingId::of("amqp-default-user");
 const AMQP_PASSWORD: SettingId = SettingId::of("amqp-default-pass");
 const S3_ROOT_USER: SettingId = SettingId::of("s3-root-user");
@@ -155,7 +157,7 @@ pub(crate) fn configured_rows(settings: &Settings, all_channels: bool) -> Result
     let users = Users::new(table(), password.as_bytes());
     users.begin_with(named, password.as_bytes());
     let added = amqp_default_user(settings).filter(|(name, _)| users.find(name.as_bytes()).is_none());
-    let added = added.map(|(name, _)| (crate::catalog::AMQP_USER.to_vec(), [USER, name.as_bytes()].concat()));
+    let added = added.map(|(name, _)| (AMQP_USER_ROW.to_vec(), [USER, name.as_bytes()].concat()));
     // At startup, this has succeeded.
     _ = add_amqp_default_user(&users, settings);
     let listed = users.all().into_iter().filter(|(name, _)| lists_default || name != b"default");

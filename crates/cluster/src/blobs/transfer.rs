@@ -31,11 +31,11 @@ use blobs::{BLOCK_BYTES, BlobFile, Copying, ReadError, ReplicationHook, Store, W
 use env::{File, ReadMode};
 use net::handshake::{self, Purpose};
 use net::stream::Stream;
+use net::tasks::run_blocking;
 use node::cluster::Cluster;
 use parking_lot::Mutex;
 use replication::{ClusterId, Member, MemberId, Members, Role};
 use service::Server;
-use service::blob_io::upload::run_blocking;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;

@@ -257,7 +257,7 @@ async fn answer_proposal(server: &Arc<Server>, expected: u64, client: u64, chang
 /// The members that may be running, and have not confirmed this version.
 fn lagging(server: &Server, wanted: u64) -> Vec<(u64, MemberState)> {
     let Some(view) = view(&server.node, &server.settings) else { return Vec::new() };
-    let confirmed = server.process.catalog.confirmed.lock();
+    let confirmed = server.process.catalog().confirmed.lock();
     // After an election, members are UNKNOWN for up to a second.
     let running =
         view.members.iter().filter(|member| matches!(member.state, MemberState::Alive | MemberState::Unknown));
@@ -295,7 +295,7 @@ async fn push(server: Arc<Server>, id: u64, version: u64, message: Vec<u8>) {
         if let Ok(stream) = dial(&server, MemberId(id)).await
             && let Ok((STORED, _)) = exchange(stream, &message, ANSWER_TIME_MAX).await
         {
-            let mut confirmed = server.process.catalog.confirmed.lock();
+            let mut confirmed = server.process.catalog().confirmed.lock();
             let known = confirmed.entry(id).or_default();
             *known = version.max(*known);
             return;

@@ -11,10 +11,10 @@
 use super::coordinator::{Coordinator, dial_member};
 use net::handshake::Purpose;
 use net::stream::Stream;
+use net::tasks::run_blocking;
 use node::Node;
 use node::cluster::Cluster;
 use replication::{ClusterId, MemberId};
-use service::blob_io::upload::run_blocking;
 use sharding::node_of;
 use std::io;
 use std::sync::{Arc, mpsc};

@@ -35,7 +35,7 @@ use node::{Node, OpenError};
 use parking_lot::Mutex;
 use replication::{ADDRESS_BYTES_MAX, ClusterId};
 use service::listener::{self, Unavailable};
-use service::live_settings::memory_limit;
+use service::memory_limit::memory_limit;
 use service::signals::StopSignals;
 use socket2::Socket;
 use std::collections::BTreeSet;

@@ -61,7 +61,7 @@ pub(crate) mod reports;
 pub mod requests;
 pub(crate) mod rescue;
 mod roll_call;
-mod router;
+pub(crate) mod router;
 pub mod rows;
 pub mod shutdown;
 pub(crate) mod snapshot;

@@ -28,7 +28,7 @@ use node::{Node, Options, Running, ShardOptions};
 use parking_lot::Mutex;
 use replication::{Frame, LogEnd, LogFault, Member, MemberId, Members};
 use service::Server;
-use service::live_settings::memory_limit;
+use service::memory_limit::memory_limit;
 use sharding::node_of;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -15,7 +15,7 @@ use placement::NodeId;
 use routing::call::{Answer, Call, Failure};
 use service::Server;
 use service::executor::Executor;
-use service::forwarding::ForwardResult;
+use service::forwarding::{ForwardResult, Forwarder};
 use service::hooks::{ReachError, Router};
 use service::protocol::Leader;
 use service::server::forwarded_client::ForwardedClient;
@@ -102,26 +102,6 @@ impl Router for ShardManager {
         ShardManager::is_down(self, shard)
     }
 
-    fn forward<'f>(
-        &self,
-        executor: &'f mut Executor,
-        socket: &'f mut Socket,
-        port: Port,
-        input: &'f mut Vec<u8>,
-    ) -> BoxFuture<'f, ForwardResult> {
-        Box::pin(forwarding::forward(executor, socket, port, input))
-    }
-
-    fn forward_to_shard<'f>(
-        &self,
-        executor: &'f mut Executor,
-        socket: Socket,
-        target: (Port, DbId),
-        input: Vec<u8>,
-    ) -> BoxFuture<'f, Result<(), Box<(Socket, ReachError)>>> {
-        Box::pin(to_shard::forward_to_shard(executor, socket, target, input))
-    }
-
     fn reach_leader<'f>(
         &self,
         main: &'f Arc<Server>,
@@ -165,5 +145,30 @@ impl Router for ShardManager {
 
     fn count_reordered(&self, db: DbId) {
         self.trials.count_reordered(db);
+    }
+}
+
+/// Forwards connections to the leader of shard 0, or of their database.
+pub(crate) struct ToLeader;
+
+impl Forwarder for ToLeader {
+    fn forward<'f>(
+        &self,
+        executor: &'f mut Executor,
+        socket: &'f mut Socket,
+        port: Port,
+        input: &'f mut Vec<u8>,
+    ) -> BoxFuture<'f, ForwardResult> {
+        Box::pin(forwarding::forward(executor, socket, port, input))
+    }
+
+    fn forward_to_shard<'f>(
+        &self,
+        executor: &'f mut Executor,
+        socket: Socket,
+        target: (Port, DbId),
+        input: Vec<u8>,
+    ) -> BoxFuture<'f, Result<(), Box<(Socket, ReachError)>>> {
+        Box::pin(to_shard::forward_to_shard(executor, socket, target, input))
     }
 }

@@ -9,10 +9,10 @@
 use super::ShardManager;
 use super::replica::Replica;
 use futures_util::future::join_all;
+use net::tasks::run_blocking;
 use node::cluster::{Cluster, View};
 use replication::MemberStatus;
 use service::Server;
-use service::blob_io::upload::run_blocking;
 use sharding::node_of;
 use std::cmp::Reverse;
 use std::sync::Arc;

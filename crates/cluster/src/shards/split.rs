@@ -18,6 +18,7 @@ use env::{Entropy, RealDisk, RealEntropy};
 use keyspace::{CATALOG_PARTITION, Share};
 #[cfg(debug_assertions)]
 use net::faults::{NO_CLIENT, SplitStep, Step};
+use net::tasks::run_blocking;
 use node::cluster::files::COPIED_DIRS;
 use node::key_files::is_key_file;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
@@ -25,7 +26,6 @@ use node::split::{Split, conclude};
 use parking_lot::Mutex;
 use replication::{ClusterId, Member, MemberId, Members, Role};
 use service::Server;
-use service::blob_io::upload::run_blocking;
 use sharding::steps::Progress;
 use sharding::{PendingShard, member_on};
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@ use config::SettingId;
 use journal::WriteFault;
 use service::Server;
 use service::allowance::{Allowance, Subject};
-use service::live_settings::memory_limit;
+use service::memory_limit::memory_limit;
 use std::sync::Arc;
 use std::time::Instant;
 

@@ -13,7 +13,6 @@
 
 use super::Pins;
 use super::remote::{RemoteBlobs, RemoteFile};
-use super::upload::run_blocking;
 use super::watch::watched;
 use crate::Server;
 use crate::socket::{End, MinRate, Socket};
@@ -23,6 +22,7 @@ use bytes::Bytes;
 use clients::failures::{Failure, Failures};
 use clients::throttle::throttled;
 use env::ReadMode;
+use net::tasks::run_blocking;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;

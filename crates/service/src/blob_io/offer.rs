@@ -7,11 +7,12 @@
 //! ```
 //! Invariant: a file is offered once. Another leader may already have ordered its deletion, so it gets a copy with a new ID.
 
-use super::upload::{BlobWriter, REWRITE_COUNT_MAX, run_blocking};
+use super::upload::{BlobWriter, REWRITE_COUNT_MAX};
 use super::{Md5, Unnamed, random_id};
 use crate::Server;
 use blobs::BlobFile;
 use clients::failures::Failure;
+use net::tasks::run_blocking;
 use std::sync::Arc;
 
 /// Why an upload has failed if [`Offer::renew`] does.

@@ -22,6 +22,7 @@ use blobs::{BUFFER_BYTES, BlobFile, Draft, Md5, Unnamed, Writer};
 use budget::{Charge, Part};
 use clients::fair_slots::FairSlots;
 use env::ReadMode;
+use net::tasks::run_blocking;
 use node::writers::Job;
 use std::io;
 use std::sync::{Arc, LazyLock};
@@ -41,17 +42,6 @@ static UPLOADS: LazyLock<FairSlots> =
 /// Waits until another upload of this user may be received. It counts until the result is dropped.
 pub async fn acquire_upload_permit(user: &[u8]) -> impl Send + use<> {
     (UPLOADS.acquire(user).await, Charge::new(Part::Uploads, UPLOAD_BYTES))
-}
-
-/// Runs something that may wait for the disk, where no other client waits for it.
-pub async fn run_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> R {
-    // With the box, tokio's code for a task is compiled once for each `R`, not for each closure.
-    match tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> R + Send>).await {
-        Ok(result) => result,
-        // The runtime is shutting down, and is about to drop the caller, too.
-        Err(error) if error.is_cancelled() => std::future::pending().await,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
-    }
 }
 
 /// Checksums that are computed while a body is written.

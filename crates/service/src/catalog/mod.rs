@@ -19,17 +19,18 @@ pub mod file;
 pub mod new_rules;
 pub mod settings;
 
-pub use self::error::{CatalogError, StartError};
+pub use self::error::StartError;
+pub use crate::server::catalog_error::CatalogError;
 
-use crate::Server;
+pub use crate::hooks::Caller;
+
 use crate::role::{ROLE_ROW, row_value};
 use crate::users;
+use crate::{Process, Server};
 use base::{DbId, TimeMs};
-use clients::Client;
 use config::SettingId;
 use config::redact::UserData;
 use engine::Host;
-use engine::acl::Account;
 use engine::acl::catalog::{
     self as rows, Changes, Edit, Edited, Origin, REQUIREPASS, Rows, SETTING, USER, VERSION, version,
 };
@@ -49,8 +50,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// How long a member without a copy of the catalog waits for one before it logs a warning.
 const FIRST_COPY_WARN_AFTER: Duration = Duration::from_secs(3);
-/// A configured row with the name of the row of `amqp-default-user`. It is never part of the catalog.
-pub(crate) const AMQP_USER: &[u8] = b"amqp-default-user";
 /// A configured row that says whether the users were read with `acl-pubsub-default allchannels`: 1 or 0.
 const ALL_CHANNELS: &[u8] = b"all-channels";
 /// How long ACL SAVE and CONFIG REWRITE wait for the cluster to record what they have written.
@@ -70,6 +69,13 @@ pub struct CatalogState {
     pub confirmed: Mutex<BTreeMap<u64, u64>>,
     /// When a transaction last waited in vain for the members (`new_rules.rs`).
     unanswered_at: Mutex<Option<std::time::Instant>>,
+}
+
+impl Process {
+    /// This node's copy of the catalog.
+    pub fn catalog(&self) -> &CatalogState {
+        self.extension(CatalogState::default)
+    }
 }
 
 #[derive(Default)]
@@ -113,33 +119,25 @@ enum Login {
     Ended,
 }
 
-/// The client that asks for an edit.
-pub struct Caller {
-    /// The ID of its connection.
-    pub id: u64,
-    pub(crate) account: Arc<Account>,
-    pub(crate) client: Arc<Client>,
-}
-
 /// Keeps a client's connection open while it waits for an edit that may remove its user.
 pub struct EditorGuard<'h>(&'h Server, u64);
 
 impl<'h> EditorGuard<'h> {
     /// Begins the wait of a client.
     pub fn new(host: &'h Server, client: u64) -> Self {
-        host.process.catalog.state.lock().editors.entry(client).or_default();
+        host.process.catalog().state.lock().editors.entry(client).or_default();
         EditorGuard(host, client)
     }
 
     /// Ends the wait for an edit that was stored. Returns whether the caller must close the connection.
     pub fn finish(self) -> bool {
-        self.0.process.catalog.state.lock().editors.remove(&self.1) == Some(Login::Ended)
+        self.0.process.catalog().state.lock().editors.remove(&self.1) == Some(Login::Ended)
     }
 }
 
 impl Drop for EditorGuard<'_> {
     fn drop(&mut self) {
-        if self.0.process.catalog.state.lock().editors.remove(&self.1).is_some_and(|login| login != Login::Valid) {
+        if self.0.process.catalog().state.lock().editors.remove(&self.1).is_some_and(|login| login != Login::Valid) {
             self.0.clients().kill(self.1);
         }
     }
@@ -148,23 +146,23 @@ impl Drop for EditorGuard<'_> {
 impl Server {
     /// Whether changes of users go to the catalog.
     pub fn uses_catalog(&self) -> bool {
-        let state = self.process.catalog.state.lock();
+        let state = self.process.catalog().state.lock();
         state.enforced.is_some() || (state.has_begun && self.node.features.is_enabled(Features::CATALOG))
     }
 
     /// Whether the users in memory come from the catalog.
     pub fn follows_catalog(&self) -> bool {
-        self.process.catalog.state.lock().enforced.is_some()
+        self.process.catalog().state.lock().enforced.is_some()
     }
 
     /// The newest rows that this node knows to be committed.
     pub fn committed_rows(&self) -> Arc<Rows> {
-        Arc::clone(&self.process.catalog.state.lock().committed)
+        Arc::clone(&self.process.catalog().state.lock().committed)
     }
 
     /// The rows for the users and settings in memory, from which a new catalog is made.
     pub fn own_rows(&self) -> Rows {
-        let mut rows = rows::rows_of(&self.process.users, self.process.catalog.own_password.lock().as_bytes());
+        let mut rows = rows::rows_of(&self.process.users, self.process.catalog().own_password.lock().as_bytes());
         rows.extend(self.own_settings());
         rows
     }
@@ -180,13 +178,14 @@ impl Server {
     /// The changes that `edit` makes to `rows`.
     pub fn changes_of(&self, edit: &Edit, rows: &Rows) -> Result<Changes, CatalogError> {
         let now = self.time();
-        edit.changes(table(), rows, self.origin(&self.process.catalog.state.lock()), now).map_err(CatalogError::Invalid)
+        edit.changes(table(), rows, self.origin(&self.process.catalog().state.lock()), now)
+            .map_err(CatalogError::Invalid)
     }
 
     /// Checks the caller against the users in memory, which may be newer than those that admitted its command.
     pub fn recheck(&self, caller: Option<&Caller>, edit: &Edit) -> Result<(), CatalogError> {
         let Some(caller) = caller else { return Ok(()) };
-        let state = self.process.catalog.state.lock();
+        let state = self.process.catalog().state.lock();
         let is_valid = state.editors.get(&caller.id).is_none_or(|login| *login == Login::Valid);
         if is_valid && !caller.client.was_killed() && edit.is_permitted(table(), &caller.account.user()) {
             return Ok(());
@@ -196,7 +195,7 @@ impl Server {
 
     /// Records whether this node has the rows of the present leader.
     pub fn set_in_contact(&self, is_in_contact: bool) {
-        self.process.catalog.state.lock().is_in_contact = is_in_contact;
+        self.process.catalog().state.lock().is_in_contact = is_in_contact;
     }
 
     /// Makes the users and settings in memory follow `current`. A node that `catches_up` also closes the connections of
@@ -227,7 +226,7 @@ impl Server {
 
     /// Takes committed rows from the journal or from another node, unless this node has newer ones.
     pub fn accept_rows(&self, committed: Arc<Rows>) {
-        let mut state = self.process.catalog.state.lock();
+        let mut state = self.process.catalog().state.lock();
         if version(&state.committed) < version(&committed) {
             self.shards().follow_catalog(&committed);
             state.committed = committed;
@@ -269,7 +268,7 @@ impl Server {
     /// Records what a command has written to the configuration, which other members may read at their next start.
     pub(crate) fn note_written(&self, users: Option<Rows>, settings: Rows) {
         if self.node.cluster.is_some() && self.uses_catalog() {
-            let mut state = self.process.catalog.state.lock();
+            let mut state = self.process.catalog().state.lock();
             let written = users.as_ref().map(|users| rows::replaced_users(&state.configured, users));
             state.unrecorded.extend(written.unwrap_or_default());
             state.unrecorded.extend(settings.iter().map(|(row, value)| (row.clone(), Some(value.clone()))));
@@ -279,9 +278,9 @@ impl Server {
 
     /// Records what a command has written to the configuration, or read from it. The next start then finds no change.
     fn note_configured(&self, users: Option<Rows>, settings: Rows) {
-        let mut state = self.process.catalog.state.lock();
+        let mut state = self.process.catalog().state.lock();
         if let Some(users) = users {
-            state.configured.retain(|row, _| !row.starts_with(USER) && row != AMQP_USER);
+            state.configured.retain(|row, _| !row.starts_with(USER) && row != users::AMQP_USER_ROW);
             state.configured.extend(users.into_iter().filter(|(row, _)| row != REQUIREPASS));
             state.configured.insert(ALL_CHANNELS.to_vec(), vec![u8::from(users::allows_all_channels(&self.settings))]);
         }
@@ -308,7 +307,7 @@ impl Server {
             Ok(rows) if rows.is_empty() => {}
             Ok(rows) if !self.uses_catalog() => self.prepare_upgrade(&rows),
             Ok(rows) => {
-                let mut state = self.process.catalog.state.lock();
+                let mut state = self.process.catalog().state.lock();
                 let catches_up = state.catches_up_with(&rows);
                 self.enforce(&mut state, Arc::new(rows), catches_up);
             }
@@ -344,7 +343,7 @@ impl Server {
         let rows = Arc::new(rows);
         // During an upgrade, the rows are written before the feature is enabled.
         if self.uses_catalog() {
-            self.enforce(&mut self.process.catalog.state.lock(), Arc::clone(&rows), false);
+            self.enforce(&mut self.process.catalog().state.lock(), Arc::clone(&rows), false);
         } else {
             self.prepare_upgrade(&rows);
         }
@@ -454,7 +453,7 @@ impl Server {
             if !(epoch.leads() || (cluster.is_readable() && self.follows_catalog())) {
                 return Ok(());
             }
-            let (stored, state) = (self.stored_version(&partition)?, self.process.catalog.state.lock());
+            let (stored, state) = (self.stored_version(&partition)?, self.process.catalog().state.lock());
             if stored <= version(&state.committed) && version(&state.current) == version(&state.committed) {
                 return Ok(());
             }
@@ -469,17 +468,17 @@ impl Server {
 
 /// Has the catalog record what commands have written to the configuration. The caller holds `editing`.
 async fn commit_unrecorded(server: &Arc<Server>) -> Result<(), CatalogError> {
-    let written = server.process.catalog.state.lock().unrecorded.clone();
+    let written = server.process.catalog().state.lock().unrecorded.clone();
     if !written.is_empty() {
         server.admin().submit_catalog(server, None, &Edit::Saved(written.clone())).await?;
-        server.process.catalog.state.lock().unrecorded.retain(|row, value| written.get(row) != Some(value));
+        server.process.catalog().state.lock().unrecorded.retain(|row, value| written.get(row) != Some(value));
     }
     Ok(())
 }
 
 /// Commits all that this node's configuration has for the catalog. [`maintain`] retries after a failure.
 async fn commit_configuration(server: Arc<Server>) {
-    let _one_at_a_time = server.process.catalog.editing.lock().await;
+    let _one_at_a_time = server.process.catalog().editing.lock().await;
     let committed = async {
         commit_pending(&server).await?;
         commit_unrecorded(&server).await
@@ -491,12 +490,12 @@ async fn commit_configuration(server: Arc<Server>) {
 
 /// Commits the change of the configuration, if there is one. The caller holds `editing`.
 async fn commit_pending(server: &Arc<Server>) -> Result<(), CatalogError> {
-    let Some(pending) = server.process.catalog.state.lock().pending.clone() else { return Ok(()) };
-    let current = Arc::clone(&server.process.catalog.state.lock().current);
+    let Some(pending) = server.process.catalog().state.lock().pending.clone() else { return Ok(()) };
+    let current = Arc::clone(&server.process.catalog().state.lock().current);
     if !server.follows_catalog() || !server.changes_of(&pending, &current)?.is_empty() || has_changed(&pending) {
         server.admin().submit_catalog(server, None, &pending).await?;
     }
-    let mut state = server.process.catalog.state.lock();
+    let mut state = server.process.catalog().state.lock();
     (state.pending, state.is_unsaved) = (None, true);
     let current = Arc::clone(&state.current);
     server.enforce(&mut state, current, false);
@@ -518,7 +517,7 @@ pub(crate) async fn edit(server: &Arc<Server>, caller: &Caller, edit: &Edit) -> 
     }
     let edited = async {
         let editor = EditorGuard::new(server, caller.id);
-        let _one_at_a_time = server.process.catalog.editing.lock().await;
+        let _one_at_a_time = server.process.catalog().editing.lock().await;
         commit_pending(server).await?;
         commit_unrecorded(server).await?;
         let mut edited = server.admin().submit_catalog(server, Some(caller), edit).await?;
@@ -540,7 +539,7 @@ fn keep_omitted(server: &Server, before: &Rows, now: &mut Rows) {
             REQUIREPASS => !has_password && now.get(row) != Some(value),
             _ if now.contains_key(row) || row.starts_with(SETTING) => false,
             b"user/default" => !has_password,
-            _ if row == AMQP_USER || before.get(AMQP_USER) == Some(row) => !has_amqp_user,
+            _ if row == users::AMQP_USER_ROW || before.get(users::AMQP_USER_ROW) == Some(row) => !has_amqp_user,
             _ => !has_users,
         };
         if is_omitted {
@@ -592,7 +591,7 @@ fn warn_of_overridden(state: &State) {
 
 /// Enforces the stored catalog, together with what has changed in the configuration. Call it before clients connect.
 pub async fn begin(server: &Arc<Server>) -> Result<(), StartError> {
-    *server.process.catalog.own_password.lock() = server.settings.password().unwrap_or_default();
+    *server.process.catalog().own_password.lock() = server.settings.password().unwrap_or_default();
     let saved = file::read(&server.settings.data_dir()).map_err(StartError::File)?;
     let mut before = saved.as_ref().map(|saved| saved.configured.clone());
     let stored = match &server.node.cluster {
@@ -610,7 +609,7 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), StartError> {
         keep_omitted(server, before, &mut now);
     }
     {
-        let mut state = server.process.catalog.state.lock();
+        let mut state = server.process.catalog().state.lock();
         let is_enabled = server.node.features.is_enabled(Features::CATALOG);
         let may_exist = !stored.is_empty() || (server.node.cluster.is_some() && is_enabled);
         state.pending = may_exist.then(|| Edit::Configure { before, now: now.clone() });
@@ -665,13 +664,13 @@ async fn follow(server: Arc<Server>) {
 /// Creates a new cluster's catalog, commits changes of the configuration, and repeats failed writes of the file.
 async fn maintain(server: Arc<Server>) {
     loop {
-        let is_pending = server.process.catalog.state.lock().pending.is_some();
+        let is_pending = server.process.catalog().state.lock().pending.is_some();
         let leads = server.node.cluster.as_ref().is_some_and(node::cluster::Cluster::serves);
-        let is_unrecorded = !server.process.catalog.state.lock().unrecorded.is_empty();
+        let is_unrecorded = !server.process.catalog().state.lock().unrecorded.is_empty();
         if (is_pending || is_unrecorded) && (leads || server.follows_catalog()) {
             commit_configuration(Arc::clone(&server)).await;
         }
-        if let Err(error) = server.save(&mut server.process.catalog.state.lock()) {
+        if let Err(error) = server.save(&mut server.process.catalog().state.lock()) {
             tracing::debug!(%error, "cannot write the file CATALOG; will retry");
         }
         let awaits_copy = is_pending && !server.follows_catalog();

@@ -52,7 +52,7 @@ impl NewRule {
     pub(super) fn ensure_readable_in_transaction(&self, server: &Server) -> Result<(), String> {
         let asked = async { timeout(TRANSACTION_WAIT_MAX, server.admin().unable_to_read(server, self.feature)).await };
         let runtime = Handle::try_current().ok().filter(|one| one.runtime_flavor() == RuntimeFlavor::MultiThread);
-        let unanswered_at = &server.process.catalog.unanswered_at;
+        let unanswered_at = &server.process.catalog().unanswered_at;
         let may_ask = unanswered_at.lock().is_none_or(|at| RETRY_AFTER <= at.elapsed());
         let ask = |runtime: Handle| {
             run_aside(|| runtime.block_on(asked)).inspect_err(|_| *unanswered_at.lock() = Some(Instant::now())).ok()

@@ -97,7 +97,7 @@ impl Server {
     /// The value of `requirepass` for CONFIG GET. Sending it back with CONFIG SET keeps the stored password.
     pub(crate) fn shown_password(&self) -> String {
         let own = self.settings.text(PASSWORD);
-        let enforced = self.process.catalog.state.lock().enforced.clone();
+        let enforced = self.process.catalog().state.lock().enforced.clone();
         match enforced {
             Some(rows) if has_password(table(), &rows, b"") => String::new(),
             Some(rows) if !has_password(table(), &rows, own.as_bytes()) => HIDDEN_PASSWORD.to_owned(),

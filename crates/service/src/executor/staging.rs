@@ -9,7 +9,7 @@
 
 use super::Executor;
 use crate::Server;
-use crate::blob_io::upload::{BlobWriter, acquire_upload_permit, run_blocking};
+use crate::blob_io::upload::{BlobWriter, acquire_upload_permit};
 use crate::blob_io::{Md5, Unnamed, crc64_of, write_error_cause};
 use base::BlobFileId;
 use budget::Reservation;
@@ -18,6 +18,7 @@ use engine::run::Resolved;
 use engine::staging::{StagedBodies, large_bodies, large_body};
 use engine::transaction::Transaction;
 use engine::{Error, Scope, refuse};
+use net::tasks::run_blocking;
 use node::Node;
 use std::collections::BTreeMap;
 use std::io;

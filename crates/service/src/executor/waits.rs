@@ -8,6 +8,7 @@
 use super::{DuringPause, Executor, Origin};
 use crate::Server;
 use crate::catalog::Caller;
+use crate::error::NO_LEADER;
 use crate::hooks::{Changed, ClusterReport};
 use crate::server::forwarded_client::ForwardedClient;
 use crate::shards::LEADER_WAIT_MAX;
@@ -39,9 +40,6 @@ use wire::reply::Reply;
 const MEMORY_THROTTLE_DELAY: Duration = Duration::from_millis(2);
 /// How often that delay is repeated while the process is nearly out of memory.
 const MEMORY_THROTTLE_COUNT_MAX: usize = 500;
-/// The error when no leader was elected in time.
-pub const NO_LEADER: &str =
-    "CLUSTERDOWN no member leads: a majority of the voting members must run and reach each other";
 
 /// How long a command may wait although its client has closed the connection (`abandonment.rs`).
 pub(super) const GRACE: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Admits a connection beyond `maxclients`, by the user that its first command names. The command runs afterwards.
 
 use super::Connection;
-use crate::listener::TOO_MANY_CLIENTS;
+use crate::error::TOO_MANY_CLIENTS;
 use crate::socket::{CLIENT_MIN_RATE, Received};
 use engine::acl::{Account, check_login};
 use net::stream::READ_BYTES;

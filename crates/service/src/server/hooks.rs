@@ -5,17 +5,17 @@
 //! uploads a blob.
 
 use crate::Server;
-use crate::blob_io::remote::RemoteBlobs;
-use crate::catalog::{Caller, CatalogError};
-use crate::executor::{ErrorReply, Executor};
-use crate::forwarding::ForwardResult;
+use crate::error::ErrorReply;
 use crate::protocol::Leader;
+use crate::server::blobs::remote::RemoteBlobs;
+use crate::server::catalog_error::CatalogError;
 use crate::server::forwarded_client::ForwardedClient;
 use crate::server::job_status::RecoveryTimes;
 use crate::shards::databases::{Topic, spread_refusal};
-use crate::socket::Socket;
 use base::{DB_COUNT, DbId};
+use clients::Client;
 use config::Port;
+use engine::acl::Account;
 use engine::acl::catalog::{Edit, Edited};
 use engine::cluster::{ClusterChange, ClusterView};
 use engine::health::{Finding, QueueFilter};
@@ -82,7 +82,7 @@ impl fmt::Display for ReachError {
 
 impl std::error::Error for ReachError {}
 
-/// Sends commands and connections to the leader of a shard, and knows what the leaders have reported.
+/// Sends commands to the leader of a shard, and knows what the leaders have reported.
 pub trait Router: Send + Sync {
     /// Has a shard run commands: on this node if it can, or else on its leader. Returns that node, too. A blocking command stops
     /// waiting when `cancel` is ready.
@@ -135,24 +135,6 @@ pub trait Router: Send + Sync {
 
     /// Whether a shard has had no leader for so long that commands should fail at once.
     fn is_down(&self, shard: u32) -> bool;
-
-    /// Implements [`forward`](crate::forwarding::forward).
-    fn forward<'f>(
-        &self,
-        executor: &'f mut Executor,
-        socket: &'f mut Socket,
-        port: Port,
-        input: &'f mut Vec<u8>,
-    ) -> BoxFuture<'f, ForwardResult>;
-
-    /// Implements [`forward_to_shard`](crate::forwarding::forward_to_shard).
-    fn forward_to_shard<'f>(
-        &self,
-        executor: &'f mut Executor,
-        socket: Socket,
-        target: (Port, DbId),
-        input: Vec<u8>,
-    ) -> BoxFuture<'f, Result<(), Box<(Socket, ReachError)>>>;
 
     /// Finds the leader of a database for the relay of an AMQP client.
     fn reach_leader<'f>(
@@ -242,6 +224,14 @@ impl std::error::Error for InvitationError {
             _ => None,
         }
     }
+}
+
+/// The client that asks for an edit of the catalog.
+pub struct Caller {
+    /// The ID of its connection.
+    pub id: u64,
+    pub(crate) account: Arc<Account>,
+    pub(crate) client: Arc<Client>,
 }
 
 /// The commands about the cluster. `server` is that of shard 0.

@@ -4,18 +4,15 @@
 //! [`Process`].
 
 use crate::allowance::Allowances;
-use crate::catalog::CatalogState;
-use crate::deleted_users::UserRecord;
 use crate::hooks::Hooks;
-use crate::listener::ActiveListener;
 use crate::role::SharedRole;
 use crate::server::job_status::JobStatus;
 use crate::shards::Shards;
-use crate::stats::history::History;
+use crate::user_record::UserRecord;
 use clients::ClientRegistry;
 use clients::rates::Rates;
 use clients::statistics::Statistics;
-use config::{Port, Settings};
+use config::Settings;
 use engine::acl::Users;
 use engine::hot_keys::HotKeys;
 use engine::messages::bucket_listeners::Listeners;
@@ -47,8 +44,6 @@ pub struct Process {
     pub credentials: Option<Credentials>,
     /// The shard map, and the replicas of this node.
     pub shards: Arc<Shards>,
-    /// This node's copy of the catalog.
-    pub catalog: CatalogState,
     /// Whether the data follows a Redis primary.
     pub role: Arc<SharedRole>,
     /// Scheduled backups. Their time is that of the newest backup.
@@ -60,8 +55,6 @@ pub struct Process {
     pub(crate) bucket_listeners: Arc<Listeners>,
     pub(crate) run_id: String,
     pub(crate) rates: Rates,
-    pub(crate) history: History,
-    pub(crate) listeners: Mutex<Vec<ActiveListener>>,
     /// Empty in a tool that runs commands without serving clients.
     pub(crate) hooks: OnceLock<Hooks>,
     extensions: [OnceLock<Box<dyn Any + Send + Sync>>; EXTENSIONS_MAX],
@@ -85,7 +78,6 @@ impl Process {
             tls,
             credentials,
             shards: Arc::default(),
-            catalog: CatalogState::default(),
             role: Arc::default(),
             scheduled_backups: Arc::default(),
             allowances: Arc::default(),
@@ -94,8 +86,6 @@ impl Process {
             bucket_listeners: Arc::default(),
             run_id: base::hex::encode(&run_id),
             rates: Rates::default(),
-            history: History::default(),
-            listeners: Mutex::default(),
             hooks: OnceLock::new(),
             extensions: Default::default(),
             stopping: Notify::new(),
@@ -110,16 +100,11 @@ impl Process {
         assert!(self.hooks.set(hooks).is_ok(), "the hooks are set once");
     }
 
-    /// The one value of a type that a crate above this one keeps for the process. The first call creates it with `create`,
+    /// The one value of a type that a layer or a crate above this one keeps for the process. The first call creates it with `create`,
     /// which must not ask for another extension. Later calls take no lock.
     pub fn extension<T: Send + Sync + 'static>(&self, create: impl Fn() -> T) -> &Arc<T> {
         let mut values = self.extensions.iter().map(|slot| slot.get_or_init(|| Box::new(Arc::new(create()))));
         values.find_map(|value| value.downcast_ref()).expect("there is a slot for each type")
-    }
-
-    /// The protocol and the port number of each listener for clients.
-    pub fn ports(&self) -> Vec<(Port, u16)> {
-        self.listeners.lock().iter().map(ActiveListener::port).collect()
     }
 
     /// Stops the server and starts the program again, unless [`Process::stop`] is called before or after this.

@@ -5,8 +5,7 @@
 //! Deliberately not here: RESP, which is always present (`resp.rs`).
 
 use crate::Server;
-use crate::executor::{ErrorReply, Executor};
-use crate::resp;
+use crate::error::ErrorReply;
 use crate::server::forwarded_client::ForwardedClient;
 use crate::socket::Socket;
 use base::DbId;
@@ -111,29 +110,4 @@ pub struct Accepted {
     pub forwarded: Option<ForwardedClient>,
     /// The client was forwarded to this shard. The input repeats its handshake, which has been answered up to the last step.
     pub is_replayed: bool,
-}
-
-impl Accepted {
-    /// An executor for this connection. CLIENT LIST shows `protocol` as `lib-name`.
-    pub fn executor(&self, protocol: &str) -> Executor {
-        let mut executor = Executor::new(Arc::clone(&self.server), Arc::clone(self.socket.client()), protocol);
-        executor.note_peer(self.port, self.forwarded.as_ref());
-        match (&self.forwarded, self.port) {
-            (None, _) => {}
-            (Some(forwarded), Port::Amqp) => forwarded.resume_amqp(executor.session()),
-            (Some(forwarded), _) => forwarded.resume_before_login(executor.session()),
-        }
-        executor
-    }
-
-    /// Serves the connection with the protocol of its port.
-    pub async fn serve(self) {
-        if matches!(self.port, Port::Resp | Port::Tls) {
-            return resp::serve(self).await;
-        }
-        // There is none once the server stops.
-        if let Some(protocol) = self.server.protocol_of(self.port) {
-            protocol.serve(self).await;
-        }
-    }
 }

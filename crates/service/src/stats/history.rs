@@ -9,7 +9,7 @@
 //!
 //! Deliberately not here: anything that a monitoring system needs. That has the counters in the metrics, and keeps them.
 
-use crate::Server;
+use crate::{Process, Server};
 use clients::distribution::{BUCKET_COUNT, percentile_ns};
 use engine::host::Host;
 use parking_lot::Mutex;
@@ -26,6 +26,12 @@ const SAMPLES_MAX: usize = 120;
 /// The most recent samples of the server's load, for INFO HISTORY.
 #[derive(Default)]
 pub struct History(Mutex<Samples>);
+
+impl Process {
+    pub(super) fn history(&self) -> &History {
+        self.extension(History::default)
+    }
+}
 
 #[derive(Default)]
 struct Samples {
@@ -84,7 +90,7 @@ fn rates(before: &Counted, now: &Counted) -> String {
 /// Takes samples for as long as the server runs.
 pub async fn record(server: Arc<Server>) {
     loop {
-        server.process.history.add(&server);
+        server.process.history().add(&server);
         tokio::time::sleep(INTERVAL).await;
     }
 }

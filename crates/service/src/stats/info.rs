@@ -48,7 +48,7 @@ static SECTIONS: [Section; 14] = [
     Section { name: "Latencystats", is_default: false, write: latencystats },
     Section { name: "Cluster", is_default: true, write: cluster },
     Section { name: "Keyspace", is_default: true, write: keyspace },
-    Section { name: HISTORY, is_default: false, write: |ctx, out| ctx.host.process.history.write(out) },
+    Section { name: HISTORY, is_default: false, write: |ctx, out| ctx.host.process.history().write(out) },
 ];
 
 /// The samples of the last minutes, see `history.rs`. The only section that `all` leaves out: it is as long as the others
@@ -217,7 +217,7 @@ fn memory(ctx: &InfoContext<'_>, out: &mut String) {
         "maxmemory_policy": if policy == "spill" { "noeviction" } else { &policy },
         "larder_maxmemory_policy": policy,
         "larder_maxmemory": effective_limit_bytes,
-        "larder_spill_threshold": crate::live_settings::memory_limit(&ctx.host.settings).spill_bytes(),
+        "larder_spill_threshold": crate::memory_limit::memory_limit(&ctx.host.settings).spill_bytes(),
         "larder_used_memory_with_spilled": nodes.iter().map(|node| node.data_bytes()).sum::<u64>(),
         "larder_cold_keys": nodes.iter().map(|node| node.keyspace.accounted().cold_count).sum::<usize>(),
         "larder_key_filter_memory": nodes.iter().map(|node| node.keyspace.accounted().summary_bytes).sum::<usize>(),

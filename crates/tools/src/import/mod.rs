@@ -38,7 +38,7 @@ use load::Loader;
 use load::trial::Trial;
 use node::{MemoryLimit, MemoryPolicy, Node, OpenError};
 use progress::Progress;
-use service::live_settings::memory_limit;
+use service::memory_limit::memory_limit;
 use service::signals;
 use std::fmt;
 use std::io::Write;

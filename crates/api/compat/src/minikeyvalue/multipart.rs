@@ -9,7 +9,7 @@ use api_http::blobs::{self, BlobRef};
 use api_http::context::RequestContext;
 use api_http::incoming::Incoming;
 use parking_lot::Mutex;
-use service::blob_io::upload::run_blocking;
+use service::blob_io::run_blocking;
 use service::blob_io::{Md5, Unnamed, random_id};
 use service::executor::CallError;
 use std::collections::BTreeMap;

@@ -9,7 +9,6 @@
 
 use super::tickets::Admission;
 use crate::Server;
-use crate::blob_io::upload::run_blocking;
 use base::Reader;
 use engine::receipts::{CallId, Fence, Receipt, Receipts};
 use env::Clock;
@@ -17,6 +16,7 @@ use journal::{Journal, Position, Record};
 use keyspace::record::batch::batches;
 #[cfg(debug_assertions)]
 use net::faults::{Bug, NO_CLIENT, Step};
+use net::tasks::run_blocking;
 use node::manifest::Features;
 use replication::Recent;
 use routing::call::{Answer, Outcome};

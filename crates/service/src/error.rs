@@ -4,6 +4,12 @@
 use crate::socket::End;
 use std::fmt;
 
+/// The error when no leader was elected in time.
+pub const NO_LEADER: &str =
+    "CLUSTERDOWN no member leads: a majority of the voting members must run and reach each other";
+/// The RESP reply when there are too many clients.
+pub(crate) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+
 macro_rules! codes {
     ($($variant:ident = $name:literal,)*) => {
         /// The first word of an error reply.
