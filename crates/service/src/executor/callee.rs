@@ -151,6 +151,7 @@ impl<'c> Callee<'c> {
         #[cfg(debug_assertions)]
         self.executor.server.reach(call.client, call.shard, || net::faults::Step::Receive(call.describe())).await;
         self.caller.begin(call, &mut self.executor);
+        assert!(self.executor.out.is_empty() && self.caller.ends.is_empty(), "a call gets no reply of another");
         self.executor.session.receipts = receipts;
         let commands = match self.admit(call) {
             Ok(commands) => commands,

@@ -207,6 +207,7 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<(), End> {
         let Some(mut done) = undone.first().map(|entry| entry.reply.start) else { return Ok(()) };
+        assert!(undone.is_sorted_by_key(|entry| entry.reply.start), "commands are repeated in their order");
         let replies = std::mem::take(&mut self.out);
         self.out.extend_from_slice(&replies[..done]);
         self.scratch.apart.truncate(done);

@@ -100,6 +100,7 @@ impl<'c> Caller<'c> {
     }
 
     fn answer(&mut self, executor: &Executor, outcome: Outcome, replies: Vec<u8>) -> Answer {
+        debug_assert!(self.ends.is_sorted(), "replies keep the order of their commands");
         let session = &executor.session;
         let version = self.has_written(session).then_some(session.written_version);
         // If the term changes during the call, a write counts as the earlier term's, and a WAIT as the later one's.

@@ -157,6 +157,10 @@ impl Dispatcher<'_> {
     /// are dropped.
     pub(in crate::executor) async fn run_pipeline(&mut self, bytes_max: usize) -> Result<(), End> {
         let mut pipeline = std::mem::take(self.pipeline());
+        assert!(
+            pipeline.target == Target::Main || pipeline.held.is_empty(),
+            "only a pipeline for shard 0 holds replies"
+        );
         match pipeline.target {
             Target::Main => self.send_to_main(&mut pipeline, bytes_max).await?,
             Target::Shards => Box::pin(self.send_to_shards(&mut pipeline)).await?,

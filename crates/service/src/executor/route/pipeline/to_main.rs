@@ -36,6 +36,11 @@ impl Dispatcher<'_> {
             call.joins_transactions = has_transactions;
             call.takes_parts = call.is_listed && self.executor.session.is_replied_to();
             let first = done;
+            assert_eq!(
+                call.commands.len(),
+                pipeline.items.last().map_or(0, |last| last.bytes.end) - pipeline.items[first].bytes.start,
+                "a command that has its reply is not sent again"
+            );
             let called = self.call_one(&call).await?;
             if let Ok((_, answer)) = &called {
                 done += self.append_answer(pipeline, first, answer);

@@ -135,6 +135,10 @@ impl Dispatcher<'_> {
             return Ok(item.reply.is_some());
         }
         let call = |(shard, part): &(u32, Vec<usize>)| {
+            assert!(
+                part.iter().all(|index| items[*index].reply.is_none()),
+                "a command that has its reply is not sent again"
+            );
             let mut call = self.new_call(*shard, items[part[0]].resolved.spec.flags);
             call.is_quick = self.executor.is_resident();
             // All answers of a round are in memory at once.
