@@ -135,3 +135,31 @@ def test_rabbitmqs_tags_are_refused_while_a_member_could_not_read_them(start_clu
     change(new, "ACL", "SETUSER", "app", "on", ">pw")
     assert "would lock the user 'app' out" in str(new.call("ACL", "SETUSER", "app", "amqp-tags=monitoring"))
     assert accepts(old, "app", "pw")
+
+
+@pytest.mark.parametrize(
+    "release",
+    [
+        pytest.param(RELEASE_EEDA40F, marks=needs_eeda40f, id="eeda40f"),
+        pytest.param(RELEASE_360AD26, marks=needs_360ad26, id="360ad26"),
+    ],
+)
+def test_exactly_the_rules_that_a_member_cannot_read_are_refused(start_cluster, start_server, release):
+    cluster = start_cluster(size=2, program=release)
+    new, old = cluster.nodes
+    new.program = LARDER
+    new.restart()
+    cluster.make_leader(new)
+    change(new, "ACL", "SETUSER", "app", "on", ">pw")
+    alone = start_server(program=release)
+    names = [*new.call("COMMAND", "LIST"), *(b"@" + category for category in new.call("ACL", "CAT"))]
+    unreadable = {name for name in names if alone.call("ACL", "SETUSER", "app", "reset", b"-" + name) != b"OK"}
+    assert {b"lmovem", b"blmovem", b"sunioncard", b"sdiffcard", b"blob|delversion"} <= unreadable
+    assert not {b"xnack", b"increx"} & unreadable
+
+    replies = {name: str(new.call("ACL", "SETUSER", "app", b"-" + name)) for name in unreadable}
+    assert {name for name, reply in replies.items() if "would lock the user 'app' out" not in reply} == set()
+    change(new, "ACL", "SETUSER", "app", *(b"+" + name for name in sorted(names, reverse=True) if name not in unreadable))
+    change(new, "ACL", "SETUSER", "app", "-@all", "+xnack", "+increx", ">other")
+    wait_until(lambda: accepts(old, "app", "other"), "the old member has the user")
+    assert {b"+xnack", b"+increx"} <= set(rules_of(old, "app").split())

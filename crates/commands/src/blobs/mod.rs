@@ -159,6 +159,7 @@ static COMMANDS: &[Spec] = &[Spec {
             name: "bypass",
             arity: Arity::AtLeast(6),
             flags: Flags::WRITE.and(Flags::ADMIN),
+            since: "larder 0.4",
             summary: "Runs DELVERSION or RETAIN with these arguments, even if the version is retained in governance mode.",
             syntax: "bucket name <DELVERSION | RETAIN> argument [argument ...]",
             handler: locks::bypass,
@@ -216,6 +217,7 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "delversion",
             flags: Flags::WRITE.and(Flags::FAST),
+            since: "larder 0.4",
             summary: "Destroys a version; returns `blob`, `marker`, or null if there is none.",
             syntax: "bucket name id [IFMATCH etag]",
             handler: versions::delete,
@@ -288,6 +290,7 @@ static COMMANDS: &[Spec] = &[Spec {
         HELP,
         Spec {
             name: "hold",
+            since: "larder 0.4",
             summary: "Sets or releases the legal hold of a version.",
             syntax: "bucket name <ON | OFF> [VERSION id]",
             handler: locks::hold,
@@ -339,6 +342,7 @@ static COMMANDS: &[Spec] = &[Spec {
         },
         Spec {
             name: "retain",
+            since: "larder 0.4",
             summary: "Sets or extends the retention of a version, until a Unix time in milliseconds.",
             syntax: "bucket name <GOVERNANCE until | COMPLIANCE until | NONE> [VERSION id]",
             handler: locks::retain,
@@ -394,6 +398,7 @@ static COMMANDS: &[Spec] = &[Spec {
             name: "versions",
             arity: Arity::AtLeast(4),
             flags: Flags::READONLY,
+            since: "larder 0.4",
             complexity: "O(log(N)+M) for a bucket with N versions and a page of M",
             summary: "Lists the versions and delete markers of the names with a prefix, newest first.",
             syntax: "bucket prefix [DELIMITER delimiter] [AFTER after] [VERSION id] [COUNT count]",

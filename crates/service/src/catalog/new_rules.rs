@@ -81,7 +81,7 @@ fn first_reader(name: &[u8]) -> Option<(&'static str, Features)> {
     // Every release accepts a name with a dot, as that of a module's command.
     let number = table().number_of_name(name).filter(|_| !name.contains(&b'.'))?;
     let since = table().by_number(number).since;
-    // No release before 0.4 has a command of Redis 8.10.
+    // Releases before 0.4 accept the commands of Redis up to 8.8, also those that they lack, but none of 8.10.
     match since.strip_prefix("larder ").or((since == "8.10.0").then_some("0.4"))? {
         "0.1" => None,
         "0.2" => Some(("0.2", Features::JSON_BLOOM)),
