@@ -6,7 +6,7 @@ import pytest
 
 from tests.differential.commands import Drawer, described
 from tests.harness import Refused
-from tests.harness.primary import Primary, catch_up, contents, follow
+from tests.harness.primary import Primary, catch_up, contents, follow, wait_for_state
 from tests.harness.redis8 import PROGRAMS, redis8
 from tests.harness.seed import SEED
 
@@ -80,16 +80,37 @@ def test_every_command_that_writes(start_server, server):
             assert_equal(server, primary)
 
 
-def test_the_keys_of_an_unknown_command_are_fetched(start_server, server):
+@pytest.mark.parametrize("name", ["HPUT", "MODULE.PUT"])
+def test_the_keys_of_an_unknown_command_are_fetched(start_server, server, name):
     """The primary's HSET has another name."""
-    primary = start_server("--rename-command", "HSET", "HPUT", kind=Primary, program=redis8())
+    primary = start_server("--rename-command", "HSET", name, kind=Primary, program=redis8())
     follow(server, primary)
     with primary.connect() as client:
-        client.pipeline([("SELECT", 3), ("MULTI",), ("HPUT", "hash", "a", 1), ("INCR", "count"), ("EXEC",)])
-        client.pipeline([("HINCRBY", "hash", "a", 2), ("HPUT", "hash", "b", 1)])
+        client.pipeline([("SELECT", 3), ("MULTI",), (name, "hash", "a", 1), ("INCR", "count"), ("EXEC",)])
+        client.pipeline([("HINCRBY", "hash", "a", 2), (name, "hash", "b", 1)])
         assert client.call("HMGET", "hash", "a", "b") == [b"3", b"1"]
     assert_equal(server, primary)
     assert int(server.info("replication")["replicaof_fetched_keys"]) > 0
+
+
+def test_a_command_of_the_search_module_stops_the_link_although_it_has_keys(start_server, server):
+    primary = start_server("--rename-command", "HSET", "FT.ADD", kind=Primary, program=redis8())
+    follow(server, primary)
+    primary.call("FT.ADD", "index", "a", 1)
+    assert "search module" in wait_for_state(server, "failed")["replicaof_error"]
+
+
+def test_an_array_stops_the_link_until_it_is_deleted(start_server, server):
+    primary = start_server(kind=Primary, program=redis8())
+    follow(server, primary)
+    assert primary.call("ARSET", "array", 0, "a") == 1
+    error = wait_for_state(server, "failed")["replicaof_error"]
+    assert "the key 'array' in database 0 cannot be stored: Larder lacks its type" in error
+    primary.call("DEL", "array")
+    primary.call("SET", "later", 1)
+    follow(server, primary)
+    assert_equal(server, primary)
+    assert primary.sync_counts()[0] == 1
 
 
 def test_an_entry_that_looks_like_options_is_not_fetched(start_server, server):

@@ -241,4 +241,4 @@ def test_index_definitions_are_skipped_but_not_the_removal_of_their_documents(st
     resume(primary).sendall(encode("FT.DROPINDEX", "j", "DD"))
     error = wait_for_state(server, "failed")["replicaof_error"]
     assert "FT.DROPINDEX 'j'" in error
-    assert "Remove such keys from the primary" in error
+    assert "Run REPLICAOF with REPLACE" in error

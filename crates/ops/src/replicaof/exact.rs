@@ -40,11 +40,10 @@ fn trims_by_blocks(args: &Args<'_>) -> bool {
     false
 }
 
-/// Whether a command that Larder lacks changes only its keys, and gives them types that Larder may have. The command of a module
-/// can change any key: `FT.DROPINDEX … DD` deletes documents.
+/// Whether a command that Larder lacks changes only the keys that it declares. Redis requires that of modules, too, but the
+/// search module finds keys through an index: `FT.DROPINDEX … DD` deletes documents.
 pub(super) fn is_fetchable(name: &[u8]) -> bool {
-    let name = name.to_ascii_lowercase();
-    !name.contains(&b'.') || name.starts_with(b"json.") || name.starts_with(b"bf.")
+    !name.strip_prefix(b"_").unwrap_or(name).to_ascii_lowercase().starts_with(b"ft.")
 }
 
 #[rustfmt::skip]

@@ -183,6 +183,22 @@ fn claim(memory: &mut Charge, earlier_bytes: usize, bytes: usize) -> bool {
     fits
 }
 
+fn lacks_type(name: &Name) -> Stop {
+    Stop::Failed(format!(
+        "the key {name} cannot be stored: Larder lacks its type, or it is too large. Delete it on the primary, and repeat \
+         REPLICAOF"
+    ))
+}
+
+/// The error for the first value in these [installations](installation) that cannot be decoded, such as an array of Redis 8.8.
+pub(super) fn find_undecodable(transactions: &[Rewritten]) -> Option<Stop> {
+    transactions.iter().find_map(|(db, commands)| {
+        let mut restores = commands.iter().filter(|words| words[0] == b"RESTORE");
+        let words = restores.find(|words| rdb::decode_dump(&words[3]).is_err())?;
+        Some(lacks_type(&Name::new(*db, &words[1])))
+    })
+}
+
 /// The transactions that give a key its fetched value.
 pub(super) fn installation(name: &Name, payload: Option<Vec<u8>>, expires: i64) -> Result<Vec<Rewritten>, Stop> {
     let (db, key, time) = (name.db(), name.key(), expires.to_string());
@@ -194,10 +210,7 @@ pub(super) fn installation(name: &Name, payload: Option<Vec<u8>>, expires: i64) 
         )));
     }
     match (payload.first() == Some(&MODULE_TYPE)).then(|| rdb::decode_dump(&payload)) {
-        Some(Err(_)) => Err(Stop::Failed(format!(
-            "the key {name} cannot be stored: Larder lacks its type, or it is too large. Delete it on the primary, and \
-             repeat REPLICAOF"
-        ))),
+        Some(Err(_)) => Err(lacks_type(name)),
         Some(Ok(rdb::Object::Bloom(filter))) if WHOLE_FILTER_BYTES_MAX < filter.bits.len() => {
             let load = |end: usize, chunk| command(&[b"BF.LOADCHUNK", key, (end + 1).to_string().as_bytes(), chunk]);
             let chunks =

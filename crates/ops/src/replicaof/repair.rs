@@ -81,9 +81,7 @@ impl<'r> Repair<'r> {
         id: &str,
     ) -> Result<Result<Vec<Vec<u8>>, String>, Stop> {
         if !is_fetchable(args.at(0)) {
-            return Ok(Err(
-                "it belongs to a module. Remove such keys from the primary, and run REPLICAOF with REPLACE".to_owned(),
-            ));
+            return Ok(Err("a command of the search module does not name them. Run REPLICAOF with REPLACE".to_owned()));
         }
         if !self.link.server.node.features.is_enabled(Features::REDIS_8) {
             return Ok(Err("that needs `larder cluster upgrade`".to_owned()));

@@ -10,7 +10,7 @@
 
 use super::batch::{Batch, Boundary, Refusal, Step, defines_index, refused};
 use super::connection::Connection;
-use super::fetch::{Fetched, installation};
+use super::fetch::{Fetched, find_undecodable, installation};
 use super::link::{POLL_INTERVAL, PrimaryConnection, Stop};
 use super::plan::{Run, Target, divide, join_first};
 use super::repair::Repair;
@@ -369,7 +369,13 @@ impl<'a> Applier<'a> {
         }
         if 0 < count {
             let position = StreamPosition { id: self.id.clone(), offset: self.applied.offset, db: self.applied.db };
-            if let Err(error) = self.apply_rewritten(&transactions, position)? {
+            let applied = self.apply_rewritten(&transactions, position);
+            if matches!(applied, Ok(Err(_)) | Err(Stop::Failed(_)))
+                && let Some(stop) = find_undecodable(&transactions)
+            {
+                return Err(stop);
+            }
+            if let Err(error) = applied? {
                 let keys = self.repair.marks.sample();
                 return Err(Stop::Failed(format!(
                     "one of the stale keys {keys} cannot be stored: {error}. A full sync can load larger values: run REPLICAOF with REPLACE"
