@@ -109,6 +109,7 @@ def test_listening_needs_the_permission_to_list(server, listen):
     assert send(server, "GET", f"/box?events={PUT}").status == send(server, "GET", f"/?events={PUT}").status == 403
     assert [listen(server, key="ANN", prefix=prefix).status for prefix in ("", "bob/", "ann/")] == [403, 403, 200]
     assert (listen(server, "absent").status, listen(server, events=["s3:Nonsense:*"]).status) == (404, 400)
+    assert b"A specified event is not supported for notifications." in listen(server, events=["bad"]).read()
 
 
 def test_a_stream_ends_with_the_permission(server, listen):

@@ -216,11 +216,12 @@ def test_a_pass_with_events_finishes_when_the_names_do_not_fit_in_memory(start_s
 
 def test_terraform_finds_the_minimum_size_that_it_has_set(s3):
     s3.create_bucket(Bucket="terraform")
-    size = {"TransitionDefaultMinimumObjectSize": "all_storage_classes_128K"}
+    name, default, varying = "TransitionDefaultMinimumObjectSize", "all_storage_classes_128K", "varies_by_storage_class"
     rules = {"Rules": [{"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 9999}}]}
-    stored = s3.put_bucket_lifecycle_configuration(Bucket="terraform", LifecycleConfiguration=rules, **size)
-    assert size.items() <= stored.items()
-    assert size.items() <= s3.get_bucket_lifecycle_configuration(Bucket="terraform").items()
+    for size in ({name: default}, {name: varying}, {}):
+        stored = s3.put_bucket_lifecycle_configuration(Bucket="terraform", LifecycleConfiguration=rules, **size)
+        read = s3.get_bucket_lifecycle_configuration(Bucket="terraform")
+        assert stored[name] == read[name] == size.get(name, default)
 
 
 @pytest.mark.parametrize(

@@ -146,6 +146,12 @@ def test_mc_shows_a_service_account_as_text(start_server):
     assert re.search(rf"svc +\| no-expiry.*Parent User: {KEY}", done.stdout, re.DOTALL), done
 
 
+def test_a_script_continues_after_a_restart(start_server):
+    server = start_server(kind=RootKeyServer)
+    done = run(server.home, server.s3_port, "mc admin service restart root --wait --json; mc mb root/box")
+    assert (done.returncode, "not restarted" in done.stdout) == (0, True), done
+
+
 def test_mc_shows_the_sizes(start_server):
     server = start_server("--s3-buckets box", kind=RootKeyServer)
     for name in "abc":

@@ -149,6 +149,18 @@ def test_invalid_dates_and_several_ranges_are_ignored(server, box):
     assert send_signed(server, "GET", f"/{box}/a", headers=other_format).status == 400
 
 
+@pytest.mark.parametrize("name", ["x-amz-copy-source-if-modified-since", "x-amz-copy-source-if-unmodified-since"])
+def test_a_copy_ignores_a_date_without_a_time(server, box, name):
+    def copy(date, **others):
+        return send_signed(server, "PUT", f"/{box}/b", headers={"x-amz-copy-source": f"/{box}/a", name: date, **others})
+
+    assert copy("Sunday, 06-Nov-94 08:49:37 GMT").status == 400
+    assert copy("Invalid Date", **{"x-amz-copy-source-if-match": '"other"'}).status == 412
+    assert contents(server.client(), box) == {"a": b"hello"}
+    assert copy("Invalid Date").status == 200
+    assert contents(server.client(), box) == {"a": b"hello", "b": b"hello"}
+
+
 def test_the_default_presigned_put_of_boto3_has_a_content_type(server, box):
     s3, media_type = server.client(), "text/plain; charset=utf-8"
     url = s3.generate_presigned_url("put_object", {"Bucket": box, "Key": "b", "ContentType": media_type})

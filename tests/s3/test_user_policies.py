@@ -264,6 +264,14 @@ def test_sizes_and_quotas_need_their_actions(server):
     assert server.call("QUOTA", "LIST") == []
 
 
+def test_a_restart_needs_its_action_and_is_reported_as_not_done(server):
+    restart = "service?action=restart&type=2"
+    assert admin(server, "POST", restart, key=user_with(server, "diagnostics")[0]) == DENIED
+    (node,) = admin(server, "POST", restart, key=user_with(server, "consoleAdmin")[0])["results"]
+    assert node["err"].startswith("not restarted")
+    assert admin(server, "POST", "service?action=stop&type=2") == "NotImplemented"
+
+
 def test_any_client_learns_that_a_part_of_the_admin_api_is_missing(server):
     assert send_signed(server, "GET", "/minio/admin/v3/top/locks").status == 501
 

@@ -22,6 +22,10 @@ use service::blob_io::blob_info::BlobInfo;
 use service::executor::root;
 use wire::http::ESCAPED;
 
+/// The setting of a bucket whose minimum size for transitions is not the default. Earlier releases would refuse it in the rules.
+const MINIMUM_SIZE_SETTING: &str = "transition-minimum-size";
+const VARYING_SIZE: &str = TransitionDefaultMinimumObjectSize::VARIES_BY_STORAGE_CLASS;
+
 fn tag_json(tag: Tag) -> Value {
     json!({"Key": tag.key, "Value": tag.value})
 }
@@ -143,9 +147,17 @@ impl Api {
     }
 }
 
-/// Amazon's default. It has no effect without transitions, but Terraform waits until a bucket reports it.
-fn default_minimum_size() -> TransitionDefaultMinimumObjectSize {
-    TransitionDefaultMinimumObjectSize::from_static(TransitionDefaultMinimumObjectSize::ALL_STORAGE_CLASSES_128K)
+/// The minimum size for transitions. It has no effect here, but Terraform waits until a bucket reports the one that it has set.
+fn minimum_size(varies: bool) -> TransitionDefaultMinimumObjectSize {
+    TransitionDefaultMinimumObjectSize::from_static(if varies {
+        VARYING_SIZE
+    } else {
+        TransitionDefaultMinimumObjectSize::ALL_STORAGE_CLASSES_128K
+    })
+}
+
+async fn has_varying_size(api: &Api, bucket: &str) -> S3Result<bool> {
+    Ok(api.settings(bucket).await?.get(MINIMUM_SIZE_SETTING).is_some_and(|size| size == VARYING_SIZE))
 }
 
 pub async fn get(
@@ -158,7 +170,7 @@ pub async fn get(
     let rules = Some(elements(&document["Rules"]).iter().map(rule_of).collect());
     Ok(S3Response::new(GetBucketLifecycleConfigurationOutput {
         rules,
-        transition_default_minimum_object_size: Some(default_minimum_size()),
+        transition_default_minimum_object_size: Some(minimum_size(has_varying_size(api, &request.input.bucket).await?)),
     }))
 }
 
@@ -170,7 +182,14 @@ pub async fn put(
     let rules = input.lifecycle_configuration.ok_or_else(|| s3_error!(MalformedXML, "the request has no rules"))?.rules;
     let rules = rules.into_iter().map(|rule| rule_json(api, rule)).collect::<S3Result<Vec<_>>>()?;
     api.set_document(&input.bucket, ConfigKind::Lifecycle, &compact(json!({"Rules": rules}))).await?;
-    let transition_default_minimum_object_size = Some(default_minimum_size());
+    let varies = input.transition_default_minimum_object_size.is_some_and(|size| size.as_str() == VARYING_SIZE);
+    if varies != has_varying_size(api, &input.bucket).await? {
+        let value = if varies { VARYING_SIZE } else { "" };
+        // The permission to store the rules covers this setting.
+        let args = ["BLOB", "SET", &input.bucket, MINIMUM_SIZE_SETTING, value].map(str::as_bytes);
+        api.call_as(root(), &args).await?;
+    }
+    let transition_default_minimum_object_size = Some(minimum_size(varies));
     Ok(S3Response::new(PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size }))
 }
 

@@ -200,7 +200,11 @@ impl Listen {
         let (bucket, prefix) = (api.address.lock().bucket.clone(), query.get("prefix").unwrap_or_default());
         let mut filter = Filter::new(&bucket, prefix, query.get("suffix").unwrap_or_default());
         if let Some(name) = query.all(EVENTS).find(|name| !filter.add(name)) {
-            return Err(s3_error!(InvalidArgument, "there is no event {name:?}"));
+            // Clients of MinIO match the first sentence.
+            return Err(s3_error!(
+                InvalidArgument,
+                "A specified event is not supported for notifications. There is no event {name:?}."
+            ));
         }
         let ping_seconds = query.get("ping").filter(|ping| !ping.is_empty()).map(str::parse).transpose();
         let ping_seconds = ping_seconds.map_err(|_| s3_error!(InvalidArgument, "ping is a number of seconds"))?;

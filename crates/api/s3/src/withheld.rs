@@ -5,6 +5,7 @@
 //! | `Content-Disposition` and other stored headers that are not ASCII | stored as UTF-8; other bytes are read as Latin-1 |
 //! | `Expires` or `response-expires` that is not a date, such as `0` | stored and returned as it is |
 //! | `If-Modified-Since` that is not a date, `Range` with several ranges | ignored, as RFC 9110 §13.1.3 and §14.2 allow |
+//! | `If-Unmodified-Since`, or a date condition of a copy, without a time, such as `Invalid Date` | ignored, as in MinIO |
 //!
 //! The signature may cover these headers, and `s3s` has no hook between verifying and parsing. So it sees the request twice:
 //!
@@ -29,6 +30,7 @@ use s3s::service::S3Service;
 use s3s::{Body, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 
 const RESPONSE_EXPIRES: &str = "response-expires";
+const COPY_SOURCE_DATES: [&str; 2] = ["x-amz-copy-source-if-modified-since", "x-amz-copy-source-if-unmodified-since"];
 
 /// Whether `s3s` can parse this text as a date.
 pub fn is_date(text: &str) -> bool {
@@ -43,6 +45,7 @@ fn must_withhold(method: &Method, name: &HeaderName, value: &HeaderValue) -> boo
         IF_MODIFIED_SINCE if method.is_safe() => is_not(is_date),
         // A time in another format stays an error, because the client relies on this condition.
         IF_UNMODIFIED_SINCE if method.is_safe() => is_not(|text| text.contains(':')),
+        _ if COPY_SOURCE_DATES.contains(&name.as_str()) => is_not(|text| text.contains(':')),
         RANGE if method.is_safe() => is_not(|text| Range::parse(text).is_ok()),
         _ => false,
     }

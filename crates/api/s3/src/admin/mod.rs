@@ -7,6 +7,7 @@
 //! | `groups.rs` | `mc admin group` |
 //! | `policies.rs` | `mc admin policy` |
 //! | `usage.rs` | `mc admin info`, `mc quota` |
+//! | `restart.rs` | `mc admin service restart` |
 //! | `request.rs` | what these handlers read from a request, and their errors |
 //! | `cipher.rs` | the encryption of bodies |
 //!
@@ -21,6 +22,7 @@ mod cipher;
 mod groups;
 mod policies;
 mod request;
+mod restart;
 mod service_accounts;
 mod usage;
 mod users;
@@ -71,6 +73,7 @@ enum Operation {
     DataUsage,
     GetQuota,
     SetQuota,
+    Restart,
 }
 
 /// The rest of a path after the version of the API.
@@ -122,6 +125,7 @@ impl Operation {
             ("datausageinfo", "GET") => Operation::DataUsage,
             ("get-bucket-quota", "GET") => Operation::GetQuota,
             ("set-bucket-quota", "PUT") => Operation::SetQuota,
+            ("service", "POST") if Query::of(&parts.uri).ok()?.get("action") == Some("restart") => Operation::Restart,
             _ => return None,
         })
     }
@@ -153,6 +157,7 @@ impl Operation {
             Operation::DataUsage => &["DataUsageInfo"],
             Operation::GetQuota => &["GetBucketQuota"],
             Operation::SetQuota => &["SetBucketQuota"],
+            Operation::Restart => &["ServiceRestart"],
             Operation::Attach | Operation::Detach | Operation::SetPolicies => {
                 &["AttachUserOrGroupPolicy", "UpdatePolicyAssociation"]
             }
@@ -204,6 +209,7 @@ impl Operation {
             Operation::DataUsage => usage::data_usage(request).await,
             Operation::GetQuota => usage::quota(request).await,
             Operation::SetQuota => usage::set_quota(request).await,
+            Operation::Restart => Ok(restart::decline(request)),
         }
     }
 }

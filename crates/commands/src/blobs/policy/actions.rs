@@ -100,6 +100,7 @@ const ACTIONS: &[(&str, Class, &str)] = &[
     ("RemoveServiceAccount", AdminApi, ""),
     ("RemoveUserFromGroup", AdminApi, ""),
     ("ServerInfo", AdminApi, ""),
+    ("ServiceRestart", AdminApi, ""),
     ("SetBucketQuota", AdminApi, ""),
     ("UpdatePolicyAssociation", AdminApi, ""),
     ("UpdateServiceAccount", AdminApi, ""),
