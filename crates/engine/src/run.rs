@@ -187,7 +187,7 @@ fn run_locked(runner: &mut Runner<'_>, resolved: Resolved, is_unlocked: bool, so
         failed => {
             let error = failed.err().unwrap_or(NO_MEMORY);
             call.reply.rewind(start);
-            call.note_damage(&error);
+            call.track_damage(&error);
             if call.has_strayed() || call.awaits_repair(|| true) {
                 return runner.retry();
             }
@@ -209,8 +209,8 @@ fn run_locked(runner: &mut Runner<'_>, resolved: Resolved, is_unlocked: bool, so
 fn conclude(call: &mut Call<'_>, outcome: Result<Flow, Error>) -> Result<Flow, Error> {
     let has_failed_step = call.is_aborting();
     match &outcome {
-        _ if call.tx.take_damage() => call.note_failure(None, &Error::Unreadable, Origin::Client),
-        Err(error) => call.note_failure(None, error, Origin::Client),
+        _ if call.tx.take_damage() => call.track_failure(None, &Error::Unreadable, Origin::Client),
+        Err(error) => call.track_failure(None, error, Origin::Client),
         Ok(_) => {}
     }
     let relay = |cause: Error| if has_failed_step { Error::Relayed(cause.reply().into()) } else { cause };

@@ -161,8 +161,8 @@ impl<'e> Runner<'e> {
             if is_alone { Reply::with_apart(out, session.protocol, apart) } else { Reply::new(out, session.protocol) };
         let only_reads = is_alone && flags.has(Flags::READONLY);
         let reply = reply.limited(memory, only_reads);
-        session.run_count = session.run_count.wrapping_add(1);
-        let clock = moment.clock.drawn(session.run_count);
+        session.begun_count = session.begun_count.wrapping_add(1);
+        let clock = moment.clock.drawn(session.begun_count);
         let begin = Begin { db: session.db, now: moment.now, clock, no_touch: session.no_touch };
         let expected =
             Expected { hashed: hashed.cursor(), purpose: if only_reads { Purpose::Read } else { Purpose::Change } };

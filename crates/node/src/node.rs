@@ -96,7 +96,7 @@ pub struct Node {
     /// The directory's manifest.
     pub manifest: crate::directory::manifest::Manifest,
     /// What the manifest names since it was last written, if it was since the start.
-    pub(crate) noted_features: Mutex<Features>,
+    pub(crate) recorded_features: Mutex<Features>,
     /// The negotiated features that this node may use.
     pub features: EnabledFeatures,
     /// The blob files.

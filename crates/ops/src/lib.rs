@@ -7,7 +7,7 @@
 //! | [`metrics`], [`node_metrics`] | the list of Prometheus metrics; their values |
 //! | [`replicaof`], [`snapshot`] | follows a Redis primary; writes an RDB file for SYNC |
 //! | [`lifecycle`], [`idle_uploads`] | expire blobs and abandoned uploads |
-//! | [`quotas`], `loans` | measures the usage of quotas; keeps their loans |
+//! | [`quotas`], `overdrafts` | measures the usage of quotas; keeps their overdrafts |
 //! | [`allowance`] | lets the data of an earlier release exceed its limits |
 //! | [`operations`] | offers this crate to `service` and `cluster` |
 //!
@@ -18,10 +18,10 @@ pub mod backup;
 pub mod health;
 pub mod idle_uploads;
 pub mod lifecycle;
-mod loans;
 pub mod metrics;
 pub mod node_metrics;
 pub mod operations;
+mod overdrafts;
 pub mod quotas;
 pub mod replicaof;
 pub mod snapshot;

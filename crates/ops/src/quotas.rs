@@ -7,7 +7,7 @@
 //! usage    count shard…
 //! shard    number count (row:bytes used)…      `row` is the quota's row in the catalog; a usage of 0 is left out
 //! ```
-//! The room that workers have lent a database is a further row, whose name ends with " loan". The row "share" has the share that was measured.
+//! The overdraft of a database is a further row, whose name ends with " loan". The row "share" has the share that was measured.
 //! A row whose name ends with " unevictable" has the bytes that a quota with EVICT could not evict.
 //!
 //! Deliberately not here: enforcing quotas (`engine::quotas`). Only the shards of a spread cache also evict after each measurement, because
@@ -15,8 +15,8 @@
 //!
 //! Invariant: a shard without a leader keeps its last known usage.
 
-use crate::loans::LoanKeeper;
 use crate::metrics::Readings;
+use crate::overdrafts::OverdraftKeeper;
 use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
 use clients::failures::Failure;
@@ -35,7 +35,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const PAUSE_FACTOR: u32 = 20;
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-const LOAN_SUFFIX: &[u8] = b" loan";
+const OVERDRAFT_SUFFIX: &[u8] = b" loan";
 const UNEVICTABLE_SUFFIX: &[u8] = b" unevictable";
 /// The row with the bits of the share that was measured. Earlier releases do not report it.
 const SHARE_ROW: &[u8] = b"share";
@@ -165,7 +165,7 @@ pub async fn follow(server: Weak<Server>) {
         if server.process.users.quotas().count() == 0 {
             let former = std::mem::take(&mut *measured(&server).lock());
             if former.has_quotas {
-                tokio::task::spawn_blocking(move || keep_loans(&server));
+                tokio::task::spawn_blocking(move || keep_overdrafts(&server));
             } else {
                 drop(server);
             }
@@ -219,11 +219,12 @@ fn measure(main: &Arc<Server>) {
             own.0.insert(server.shard(), rows);
         }
     }
-    // A node has one loan for all its shards, so only the first of them reports it.
+    // A node has one overdraft for all its shards, so only the first of them reports it.
     if let Some(rows) = own.0.values_mut().next() {
-        let loans =
-            quotas.iter().filter_map(|quota| Some((loan_row(quota), users.quotas().own_loan(quota.database()?))));
-        rows.extend(loans.filter(|(_, bytes)| *bytes != 0));
+        let overdrafts = quotas
+            .iter()
+            .filter_map(|quota| Some((overdraft_row(quota), users.quotas().own_overdraft(quota.database()?))));
+        rows.extend(overdrafts.filter(|(_, bytes)| *bytes != 0));
     }
     let (map, mut measured) = (main.shards().map(), measured(main).lock());
     measured.all.0.extend(own.0.clone());
@@ -236,8 +237,9 @@ fn measure(main: &Arc<Server>) {
                 let others = measured.all.others(quota, server.shard(), server.node.measured_share());
                 server.node.keyspace.set_other_shards(db, others);
             }
-            let lent_bytes = measured.all.sum_row(&loan_row(quota), |shard| !measured.own.0.contains_key(&shard));
-            users.quotas().review_loans(db, measured.all.sum(quota), lent_bytes);
+            let overdraft_bytes =
+                measured.all.sum_row(&overdraft_row(quota), |shard| !measured.own.0.contains_key(&shard));
+            users.quotas().review_overdrafts(db, measured.all.sum(quota), overdraft_bytes);
         }
         quota.set_used(match (quota.kind, users.find(&quota.name)) {
             (QuotaKind::UserConnections, Some(user)) => user.meter().connection_count(),
@@ -248,12 +250,12 @@ fn measure(main: &Arc<Server>) {
     let knows_all = map.active().all(|(shard, _)| measured.all.0.contains_key(&shard));
     drop(measured);
     if knows_all {
-        keep_loans(main);
+        keep_overdrafts(main);
     }
 }
 
-fn keep_loans(main: &Server) {
-    let keeper = main.process.extension(|| Mutex::new(LoanKeeper::open(main.settings.data_dir())));
+fn keep_overdrafts(main: &Server) {
+    let keeper = main.process.extension(|| Mutex::new(OverdraftKeeper::open(main.settings.data_dir())));
     keeper.lock().update(main.process.users.quotas());
 }
 
@@ -272,8 +274,8 @@ fn unevictable_row(quota: &Quota) -> Vec<u8> {
     [&quota.kind.row(&quota.name), UNEVICTABLE_SUFFIX].concat()
 }
 
-fn loan_row(quota: &Quota) -> Vec<u8> {
-    [&quota.kind.row(&quota.name), LOAN_SUFFIX].concat()
+fn overdraft_row(quota: &Quota) -> Vec<u8> {
+    [&quota.kind.row(&quota.name), OVERDRAFT_SUFFIX].concat()
 }
 
 /// Returns `None` if a bucket cannot be read now.

@@ -1,6 +1,6 @@
 //! HOTKEYS: which keys take most of the processor and of the network, measured over a while.
 //!
-//! Deliberately not here: measuring (`engine/hot_keys.rs`). SLOTS is refused, as Redis refuses it without its cluster: each
+//! Deliberately not here: measuring (`engine::hot_keys`). SLOTS is refused, as Redis refuses it without its cluster: each
 //! node here has all slots.
 //!
 //! Source: behaviour of Redis 8.6 `HOTKEYS`.

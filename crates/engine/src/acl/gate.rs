@@ -94,7 +94,7 @@ pub fn permit_keys(call: &Call<'_>) -> Result<(), Error> {
 
 /// Counts and logs that the policy of a bucket has denied a request of the session's user.
 pub fn note_policy_denial(host: &dyn Host, session: &Session, bucket: &[u8]) {
-    note(host, session, Reason::Key, Context::Toplevel, bucket.to_vec(), session.user.name());
+    log_refusal(host, session, Reason::Key, Context::Toplevel, bucket.to_vec(), session.user.name());
 }
 
 /// Why a user may not run a command in a database, or `None` if it may. Logs nothing.
@@ -148,7 +148,7 @@ fn ensure(
             0 => resolved.full_name().into_bytes(),
             at => args.at(at).to_vec(),
         };
-        note(host, session, denied.reason, context, object, session.user.name());
+        log_refusal(host, session, denied.reason, context, object, session.user.name());
     })
 }
 
@@ -159,7 +159,7 @@ fn db_of(session: &Session) -> DbId {
 }
 
 /// Counts and logs a refusal.
-fn note(host: &dyn Host, session: &Session, reason: Reason, context: Context, object: Vec<u8>, username: &[u8]) {
+fn log_refusal(host: &dyn Host, session: &Session, reason: Reason, context: Context, object: Vec<u8>, username: &[u8]) {
     let now_ms = host.wall_us() / 1_000;
     let count_max = host.setting("acllog-max-len").and_then(|count| count.parse().ok()).unwrap_or(LOG_COUNT);
     let entry = Entry {
@@ -174,7 +174,7 @@ fn note(host: &dyn Host, session: &Session, reason: Reason, context: Context, ob
         updated_ms: now_ms,
     };
     host.users().count(reason);
-    host.users().log().lock().note(entry, count_max);
+    host.users().log().lock().add(entry, count_max);
 }
 
 /// Treats `CONFIG SET requirepass` from a client that has not logged in as AUTH with that password. A program that
@@ -189,7 +189,7 @@ pub(crate) fn log_in_by_config_set(host: &dyn Host, session: &mut Session, resol
     let account = host.users().default();
     let user = account.user();
     if user.is_open() || !user.may_log_in(args.at(3)) {
-        note(host, session, Reason::Auth, Context::Toplevel, args.at(0).to_vec(), account.name());
+        log_refusal(host, session, Reason::Auth, Context::Toplevel, args.at(0).to_vec(), account.name());
     } else if check(&user, resolved, args, session.db).is_ok() {
         (session.user, session.is_authenticated) = (Arc::clone(account), true);
         host.clients().update(session);
@@ -200,15 +200,15 @@ pub(crate) fn log_in_by_config_set(host: &dyn Host, session: &mut Session, resol
 pub fn check_login(host: &dyn Host, session: &Session, user: &[u8], password: &[u8]) -> Option<Arc<Account>> {
     let account = host.users().log_in(user, password);
     if account.is_none() {
-        note(host, session, Reason::Auth, Context::Toplevel, b"AUTH".to_vec(), user);
+        log_refusal(host, session, Reason::Auth, Context::Toplevel, b"AUTH".to_vec(), user);
     }
     account
 }
 
 /// Counts and logs a failed login.
-pub(crate) fn note_login(call: &Call<'_>, username: &[u8]) {
+pub(crate) fn log_failed_login(call: &Call<'_>, username: &[u8]) {
     let context = if call.may_wait { Context::of(call.session) } else { Context::Multi };
-    note(call.host, call.session, Reason::Auth, context, call.arg(0).to_vec(), username);
+    log_refusal(call.host, call.session, Reason::Auth, context, call.arg(0).to_vec(), username);
 }
 
 fn refusal(account: &Account, denied: Denied, resolved: Resolved) -> String {

@@ -150,11 +150,11 @@ pub struct Quotas {
     /// The arguments of [`Quotas::allow`].
     allowance_limits: [AtomicU64; DB_COUNT],
     allowance_bytes: [AtomicU64; DB_COUNT],
-    /// The room that workers have lent each database on this node, and on the others.
-    own_loans: [AtomicU64; DB_COUNT],
-    other_loans: [AtomicU64; DB_COUNT],
-    /// See [`Quotas::keep_loan`].
-    kept_loans: [AtomicU64; DB_COUNT],
+    /// The overdraft of each database that workers have earned on this node, and on the others.
+    own_overdrafts: [AtomicU64; DB_COUNT],
+    other_overdrafts: [AtomicU64; DB_COUNT],
+    /// See [`Quotas::keep_overdraft`].
+    kept_overdrafts: [AtomicU64; DB_COUNT],
 }
 
 /// The quota of a database at one moment.
@@ -163,7 +163,7 @@ pub(crate) struct DatabaseQuota {
     pub limit: u64,
     pub evicts: bool,
     /// At most `limit`.
-    pub lent_bytes: u64,
+    pub overdraft_bytes: u64,
 }
 
 /// The value of a row.
@@ -171,17 +171,17 @@ pub(crate) fn encode_limit(limit: u64, evicts: bool) -> Vec<u8> {
     [limit.to_string().as_bytes(), if evicts { EVICT_SUFFIX } else { b"" }].concat()
 }
 
-/// The largest loan. A small job of RQ takes 2.3 times its size once it has a result.
-pub(crate) fn loan_bytes_max(limit: u64) -> u64 {
+/// The largest overdraft. A small job of RQ takes 2.3 times its size once it has a result.
+pub(crate) fn overdraft_bytes_max(limit: u64) -> u64 {
     limit.saturating_mul(3).max(1 << 20)
 }
 
-/// A loan with `bytes` more. After a restart, the usage shows what was lent before.
-pub(crate) fn grown_loan(lent_bytes: u64, limit: u64, used_bytes: u64, bytes: u64) -> u64 {
-    (lent_bytes.max(used_bytes.saturating_sub(limit)) + bytes).min(loan_bytes_max(limit))
+/// An overdraft with `bytes` more. After a restart, the usage shows the earlier overdraft.
+pub(crate) fn grown_overdraft(overdraft_bytes: u64, limit: u64, used_bytes: u64, bytes: u64) -> u64 {
+    (overdraft_bytes.max(used_bytes.saturating_sub(limit)) + bytes).min(overdraft_bytes_max(limit))
 }
 
-/// The usage above which workers lend room to a database.
+/// The usage above which workers earn a database an overdraft.
 pub(crate) fn nearly_full_bytes(limit: u64) -> u64 {
     limit - limit / 5
 }
@@ -223,52 +223,52 @@ impl Quotas {
         if limit == self.allowance_limits[db.index()].load(Relaxed) {
             limit = limit.saturating_add(self.allowance_bytes[db.index()].load(Relaxed));
         }
-        let lent_bytes = self.own_loan(db).saturating_add(self.other_loans[db.index()].load(Relaxed));
-        let lent_bytes = lent_bytes.max(self.kept_loan(db)).min(loan_bytes_max(limit));
+        let overdraft_bytes = self.own_overdraft(db).saturating_add(self.other_overdrafts[db.index()].load(Relaxed));
+        let overdraft_bytes = overdraft_bytes.max(self.kept_overdraft(db)).min(overdraft_bytes_max(limit));
         let evicts = self.evicting_bits() >> db.0 & 1 == 1;
-        (self.database_bits() >> db.0 & 1 == 1).then_some(DatabaseQuota { limit, evicts, lent_bytes })
+        (self.database_bits() >> db.0 & 1 == 1).then_some(DatabaseQuota { limit, evicts, overdraft_bytes })
     }
 
-    /// Lends room for `bytes` more to a database with this limit and usage.
-    pub(crate) fn lend(&self, (db, limit): (DbId, u64), used_bytes: u64, bytes: u64) {
-        let grow = |lent_bytes| Some(grown_loan(lent_bytes, limit, used_bytes, bytes));
-        _ = self.own_loans[db.index()].fetch_update(Relaxed, Relaxed, grow);
+    /// Adds `bytes` to the overdraft of a database with this limit and usage.
+    pub(crate) fn grow_overdraft(&self, (db, limit): (DbId, u64), used_bytes: u64, bytes: u64) {
+        let grow = |overdraft_bytes| Some(grown_overdraft(overdraft_bytes, limit, used_bytes, bytes));
+        _ = self.own_overdrafts[db.index()].fetch_update(Relaxed, Relaxed, grow);
     }
 
-    /// The room that workers have lent a database on this node.
-    pub fn own_loan(&self, db: DbId) -> u64 {
-        self.own_loans[db.index()].load(Relaxed)
+    /// The overdraft of a database that workers have earned on this node.
+    pub fn own_overdraft(&self, db: DbId) -> u64 {
+        self.own_overdrafts[db.index()].load(Relaxed)
     }
 
-    /// Keeps a loan from falling below `bytes` until it ends, even if the nodes that have granted it fail. Does nothing if it has ended
-    /// since [`Quotas::kept_loan`] returned `former_bytes`.
-    pub fn keep_loan(&self, db: DbId, former_bytes: u64, bytes: u64) {
-        _ = self.kept_loans[db.index()].compare_exchange(former_bytes, bytes, Relaxed, Relaxed);
+    /// Keeps an overdraft from falling below `bytes` until it ends, even if the nodes that have granted it fail. Does nothing if it has ended
+    /// since [`Quotas::kept_overdraft`] returned `former_bytes`.
+    pub fn keep_overdraft(&self, db: DbId, former_bytes: u64, bytes: u64) {
+        _ = self.kept_overdrafts[db.index()].compare_exchange(former_bytes, bytes, Relaxed, Relaxed);
     }
 
-    /// What [`Quotas::keep_loan`] has kept; 0 once the loan has ended.
-    pub fn kept_loan(&self, db: DbId) -> u64 {
-        self.kept_loans[db.index()].load(Relaxed)
+    /// What [`Quotas::keep_overdraft`] has kept; 0 once the overdraft has ended.
+    pub fn kept_overdraft(&self, db: DbId) -> u64 {
+        self.kept_overdrafts[db.index()].load(Relaxed)
     }
 
-    fn end_loan(&self, db: DbId) {
-        for loans in [&self.own_loans, &self.other_loans, &self.kept_loans] {
-            loans[db.index()].store(0, Relaxed);
+    fn end_overdraft(&self, db: DbId) {
+        for overdrafts in [&self.own_overdrafts, &self.other_overdrafts, &self.kept_overdrafts] {
+            overdrafts[db.index()].store(0, Relaxed);
         }
     }
 
-    /// The room that workers have lent a database on all nodes.
-    pub fn loan(&self, db: DbId) -> u64 {
-        self.of_database(db).map_or(0, |quota| quota.lent_bytes)
+    /// The overdraft of a database that workers have earned on all nodes.
+    pub fn overdraft(&self, db: DbId) -> u64 {
+        self.of_database(db).map_or(0, |quota| quota.overdraft_bytes)
     }
 
-    /// Records the loans of the other nodes, and ends all loans of a database that is no longer nearly full.
-    pub fn review_loans(&self, db: DbId, used_bytes: u64, other_bytes: u64) {
+    /// Records the overdrafts of the other nodes, and ends all overdrafts of a database that is no longer nearly full.
+    pub fn review_overdrafts(&self, db: DbId, used_bytes: u64, other_bytes: u64) {
         let is_needed = self.of_database(db).is_some_and(|quota| nearly_full_bytes(quota.limit) < used_bytes);
         if is_needed {
-            self.other_loans[db.index()].store(other_bytes, Relaxed);
+            self.other_overdrafts[db.index()].store(other_bytes, Relaxed);
         } else {
-            self.end_loan(db);
+            self.end_overdraft(db);
         }
     }
 
@@ -295,7 +295,7 @@ impl Quotas {
         quota.limit.store(limit, Relaxed);
         if let Some(db) = quota.database() {
             self.database_limits[db.index()].store(limit, Relaxed);
-            self.end_loan(db);
+            self.end_overdraft(db);
             self.evicting_bits.store(self.evicting_bits() & !(1 << db.0) | u16::from(evicts) << db.0, Relaxed);
             self.database_bits.fetch_or(1 << db.0, Relaxed);
             DATABASE_QUOTA_COUNT.fetch_add(usize::from(is_new), Relaxed);

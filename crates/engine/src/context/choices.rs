@@ -1,7 +1,7 @@
 //! The decisions of commands that their keys and their time do not determine: a random draw, a setting, the version of a write.
 //!
 //! A shard tries its part of a transaction before the decision, and runs it afterwards, perhaps on another member (ADR 0064). The
-//! trial records its choices, and the run repeats them.
+//! trial records its choices, and the real attempt repeats them.
 //!
 //! ```text
 //! choices    (count string*)*
@@ -41,7 +41,7 @@ impl Choices {
 }
 
 impl Call<'_> {
-    /// Notes the elements that a command has drawn. If it repeats a trial, returns those that it must use instead.
+    /// Records the elements that a command has drawn. If it repeats a trial, returns those that it must use instead.
     #[inline]
     #[must_use]
     pub fn choose_names<'n>(&self, names: impl ExactSizeIterator<Item = &'n [u8]>) -> Option<Vec<Vec<u8>>> {

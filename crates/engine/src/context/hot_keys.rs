@@ -7,7 +7,7 @@
 //! HOTKEYS keeps more keys than it shows. If a new key finds no room, it takes the place of the one with the lowest sum,
 //! and what that one had is not counted for it. So a sum is never too high (Metwally et al., "Space-Saving", 2005).
 //!
-//! Deliberately not here: which commands are noted, and when. The server decides that, so that commands which are not noted
+//! Deliberately not here: which commands are measured, and when. The server decides that, so that commands which are not measured
 //! cost nothing.
 
 use crate::context::table::Resolved;
@@ -125,7 +125,7 @@ impl Measured {
         self.stopped_ms.is_none()
     }
 
-    fn note(&mut self, keys: &[&[u8]], cost: Cost) {
+    fn add(&mut self, keys: &[&[u8]], cost: Cost) {
         self.total.run_ns += cost.run_ns;
         self.total.net_bytes += cost.net_bytes;
         // A multiplicative generator: commands often repeat in a pattern, which every n-th command would meet in step.
@@ -237,7 +237,7 @@ impl HotKeys {
         let Some(measured) = measured.as_mut() else { return false };
         let goes_on = measured.goes_on(now_ms);
         if goes_on && !keys.is_empty() {
-            measured.note(&keys, cost);
+            measured.add(&keys, cost);
         }
         goes_on
     }
@@ -279,7 +279,7 @@ mod tests {
         assert!(hot.start(plan, 1_000, [0; 2]));
         for key in uses {
             let mut measured = hot.measured.lock();
-            measured.as_mut().expect("it was started").note(&[&key], Cost { run_ns: 2_000, net_bytes: 10 });
+            measured.as_mut().expect("it was started").add(&[&key], Cost { run_ns: 2_000, net_bytes: 10 });
         }
         hot.report(1_500).expect("it was started")
     }

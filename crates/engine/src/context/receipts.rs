@@ -102,7 +102,7 @@ impl Receipts {
         self.term == term && !self.fence.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Notes that a reply ends here.
+    /// Records that a reply ends here.
     pub fn add_reply(&mut self, end: usize) {
         if self.start < end {
             self.ends.push(end);

@@ -119,7 +119,7 @@ pub struct Session {
     /// A command of the primary is refused if its result here may differ, as by the dialect of JSON.
     pub is_exact: bool,
     /// How many commands and transactions have begun, so that each gets its own random numbers.
-    pub run_count: u64,
+    pub begun_count: u64,
     /// Its writes are replicated, or move data that is already stored, so `database-bytes` does not refuse them.
     pub ignores_database_quota: bool,
     /// Counts the connection toward `user-connections`.
@@ -231,7 +231,7 @@ impl Session {
             imports: false,
             is_primary: false,
             is_exact: false,
-            run_count: 0,
+            begun_count: 0,
             ignores_database_quota: false,
             slot: ConnectionSlot::default(),
             takes_slot_at_login: true,

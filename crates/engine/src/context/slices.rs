@@ -226,7 +226,7 @@ impl Begun {
         self.excerpt.as_ref().filter(|(excerpt, _)| excerpt.is_checked()).map(|(_, revealed)| *revealed)
     }
 
-    /// Notes that the buffer has been sent, and is empty.
+    /// Records that the buffer has been sent, and is empty.
     pub fn note_sent(&mut self) {
         (self.start, self.is_sent) = (Reply::new(&mut Vec::new(), self.protocol).mark(), true);
     }

@@ -44,9 +44,9 @@ pub struct CommandState {
     pub is_unrepairable: bool,
     /// Set while its changes can be undone.
     pub(crate) undo: Option<Undo>,
-    /// Set in a run on copies that may be repeated.
+    /// Set in an attempt on copies that may be repeated.
     pub draws: Option<Draws>,
-    /// Set in a trial, and in the run that repeats it.
+    /// Set in a trial, and in the attempt that repeats it.
     pub(crate) choices: Option<RefCell<Choices>>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct WorkerPart {
     pub(crate) has_taken: bool,
 }
 
-/// The time and the random numbers of a run on copies. With the same draws and the same replies, a script repeats its commands.
+/// The time and the random numbers of an attempt on copies. With the same draws and the same replies, a script repeats its commands.
 #[derive(Clone, Copy, Debug)]
 pub struct Draws {
     /// What TIME returns next.

@@ -59,7 +59,7 @@ pub(crate) enum Excess {
     Found,
     /// It does not, and its script could have caught a refusal.
     Catchable,
-    /// This is the second run, which refuses it.
+    /// This is the second attempt, which refuses it.
     Refused,
     /// The same, and it also refuses each later write that does not fit.
     AllRefused,
@@ -82,6 +82,6 @@ pub struct Writes {
     pub(crate) takes: bool,
     /// They are steps of a transaction or a script.
     pub(crate) are_steps: bool,
-    /// The loan with what their elements will add to it.
-    pub(crate) lent_bytes: u64,
+    /// The overdraft with what their elements will add to it.
+    pub(crate) overdraft_bytes: u64,
 }

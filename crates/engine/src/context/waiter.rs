@@ -258,7 +258,7 @@ pub struct Wait<'w> {
 impl Call<'_> {
     /// Waits until one of the keys at these arguments may have what the command asked for; then the command runs again.
     /// The handler must return this value, must not have written a reply, and must not have changed anything if it is
-    /// already a second run. Where waiting is impossible, the reply is the null array.
+    /// already a second attempt. Where waiting is impossible, the reply is the null array.
     pub fn wait_for_keys(&mut self, keys: impl Iterator<Item = usize>, wait: &Wait<'_>) -> Flow {
         let args = self.args;
         self.wait_for_names(keys.map(|index| args.at(index).to_vec()), wait)

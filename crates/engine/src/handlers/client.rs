@@ -1,7 +1,7 @@
 //! CLIENT: information about this connection and others, and control of them.
 //!
 //! Deliberately not here: selecting connections for CLIENT LIST and CLIENT KILL (`client_filter.rs`), and tracking
-//! (`messages/client_tracking.rs`).
+//! (`client_tracking.rs`).
 
 use crate::context::call::{Await, Call, Flow};
 use crate::context::client_line::put_line;

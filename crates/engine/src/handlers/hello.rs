@@ -262,7 +262,7 @@ fn log_in(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(), Error
     let users = call.host.users();
     let is_barred = call.session.needs_password && user == users.default().name() && users.default_is_open();
     let Some(account) = users.log_in(user, password).filter(|_| !is_barred) else {
-        acl::note_login(call, user);
+        acl::log_failed_login(call, user);
         return Err(WRONG_PASSWORD);
     };
     if call.session.takes_slot_at_login {

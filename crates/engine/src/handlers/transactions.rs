@@ -1,6 +1,6 @@
 //! MULTI, ATOMIC, EXEC, DISCARD, WATCH and UNWATCH.
 //!
-//! Deliberately not here: queueing commands (`engine/run.rs`), and running them at EXEC (`engine/exec.rs`).
+//! Deliberately not here: queueing commands (`engine/run.rs`), and running them at EXEC (`run/exec.rs`).
 //!
 //! Source: behaviour of Valkey 9.1 `multi.c`.
 
@@ -117,7 +117,7 @@ fn multi(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-/// The transaction has noted it when it was queued.
+/// The transaction has recorded it when it was queued.
 fn atomic(call: &mut Call<'_>) -> Result<Flow, Error> {
     if call.may_wait {
         return Err(Error::text("ERR ATOMIC without MULTI"));

@@ -139,7 +139,7 @@ fn subscription_bytes(name: &[u8]) -> isize {
 }
 
 impl Subscriptions {
-    fn note_change(&mut self, kind: ChannelKind, name: &[u8]) {
+    fn mark_changed(&mut self, kind: ChannelKind, name: &[u8]) {
         let Some(on_change) = &self.on_change else { return };
         let name = Name::from(name);
         for unsent in self.unsent.values_mut() {
@@ -149,7 +149,7 @@ impl Subscriptions {
     }
 
     fn remove(&mut self, id: u64, kind: ChannelKind, name: &[u8]) {
-        self.note_change(kind, name);
+        self.mark_changed(kind, name);
         let names = &mut self.names[kind as usize];
         let subscribers = names.get_mut(name).expect("a connection's own names have subscribers");
         if let Some(receiver) = subscribers.remove(&id) {
@@ -201,7 +201,7 @@ impl Channels {
             receiver.count_subscription(subscription_bytes(name));
             let name: Name = name.into();
             own[kind as usize].insert(Arc::clone(&name));
-            state.note_change(kind, &name);
+            state.mark_changed(kind, &name);
             state.names[kind as usize].entry(name).or_default().insert(id, Arc::clone(receiver));
         }
         self.subscriber_count.store(state.own.len(), Ordering::Relaxed);

@@ -159,7 +159,7 @@ impl Call<'_> {
         self.undo().is_some_and(|undo| !undo.is_atomic && undo.is_script_atomic == Some(false))
     }
 
-    /// Whether a version condition is met. That is a choice, because a write has another version in a trial than in its run.
+    /// Whether a version condition is met. That is a choice, because a write has another version in a trial than in the real attempt.
     ///
     /// # Errors
     /// It is not, and the innermost transaction or script is atomic.
@@ -181,14 +181,14 @@ impl Call<'_> {
         self.undo().is_some_and(|undo| undo.is_script_atomic.unwrap_or(undo.is_atomic))
     }
 
-    /// Notes that a script begins, with or without the flag `atomic`, or that it has ended.
+    /// Records that a script begins, with or without the flag `atomic`, or that it has ended.
     pub(crate) fn set_script(&mut self, is_atomic: Option<bool>) {
         if let Some(undo) = self.undo() {
             undo.is_script_atomic = is_atomic;
         }
     }
 
-    /// Notes a step that is about to run.
+    /// Records a step that is about to run.
     ///
     /// # Errors
     /// It would have to be undone, and cannot be.
@@ -206,10 +206,10 @@ impl Call<'_> {
         if must_undo && !is_reversible(resolved) { Err(irreversible(resolved)) } else { Ok(()) }
     }
 
-    /// Notes the error of a step, which may abort the call. `args` must be those of that step.
+    /// Records the error of a step, which may abort the call. `args` must be those of that step.
     #[cold]
-    pub(crate) fn note_failure(&mut self, resolved: Option<Resolved>, error: &Error, origin: Origin) {
-        self.note_damage(error);
+    pub(crate) fn track_failure(&mut self, resolved: Option<Resolved>, error: &Error, origin: Origin) {
+        self.track_damage(error);
         // At `client-output-buffer-limit`, Redis runs the whole transaction and then closes the connection.
         let goes_on = self.reply.is_over_output_limit() && error.reply() != EXHAUSTED.reply();
         let is_limit = error.limit().is_some_and(|limit| limit != Limit::Memory || !goes_on);

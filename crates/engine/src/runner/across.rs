@@ -236,7 +236,7 @@ impl Call<'_> {
         self.set_script(Some(surroundings.is_atomic));
         self.session.probes = surroundings.is_probe;
         let stepped =
-            self.lend(args, out, surroundings.protocol, |call, args| call.step(resolved, args, Origin::Queue));
+            self.reborrow(args, out, surroundings.protocol, |call, args| call.step(resolved, args, Origin::Queue));
         self.session.probes = false;
         stepped.limit
     }
@@ -253,7 +253,7 @@ impl Call<'_> {
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
         self.session.probes = is_probe;
-        let outcome = self.lend(args, out, self.reply.protocol(), |call, args| {
+        let outcome = self.reborrow(args, out, self.reply.protocol(), |call, args| {
             call.args = args;
             call.relay_or_handle(resolved, Origin::Queue)
         });
@@ -265,7 +265,7 @@ impl Call<'_> {
         self.state.as_mut()?.draws.as_mut()
     }
 
-    /// A random number, which is the same in each run on copies.
+    /// A random number, which is the same in each attempt on copies.
     pub fn random(&mut self) -> u64 {
         self.repeated_random().unwrap_or_else(|| self.host.random())
     }

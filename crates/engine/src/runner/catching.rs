@@ -4,13 +4,13 @@
 //! another shard. `lua-catch-limits` moves that border. A limit that the script leaves uncaught aborts as any other.
 //!
 //! The quota of a database judges all changes together, because a later command may free what the first one has added. So the first
-//! write is refused only in a second run:
+//! write is refused only in a second attempt:
 //!
 //! ```text
 //! the first write does not fit ─► the rest runs ─► all of it fits: commit
 //!                                              └─► it does not: undo, run again, and refuse that write
 //! ```
-//! With `always`, that run judges each write as it comes.
+//! With `always`, that attempt judges each write as it comes.
 //!
 //! Deliberately not here: the abort itself (`abort.rs`).
 //!
@@ -51,8 +51,8 @@ impl Call<'_> {
         self.catching().is_some_and(|catching| !catching.has_written)
     }
 
-    /// Notes that the transaction has written.
-    pub(crate) fn note_write(&mut self) {
+    /// Records that the transaction has written.
+    pub(crate) fn mark_written(&mut self) {
         if let Some(catching) = self.catching() {
             catching.has_written = true;
         }
@@ -93,7 +93,7 @@ impl Call<'_> {
                 outcome = outcome.and_then(|flow| self.check_write().map(|()| flow));
             }
             match (&outcome, &start) {
-                (Ok(_), _) => self.note_write(),
+                (Ok(_), _) => self.mark_written(),
                 (Err(error), Some(start)) if error.limit().is_some() => {
                     self.roll_back(start);
                     self.undo().expect("it has a savepoint").writes = writes;
@@ -121,8 +121,8 @@ impl Call<'_> {
         Ok(())
     }
 
-    /// Notes a step under a quota. An abort keeps the effect of an irreversible command, so that must not run twice.
-    pub(crate) fn note_repeatability(&mut self, resolved: Resolved) {
+    /// Records a step under a quota. An abort keeps the effect of an irreversible command, so that must not run twice.
+    pub(crate) fn track_repeatability(&mut self, resolved: Resolved) {
         if !is_reversible(resolved)
             && let Some(catching) = self.catching()
         {
@@ -130,9 +130,9 @@ impl Call<'_> {
         }
     }
 
-    /// Notes the end of a script with this code. Without `pcall`, a second run would only end with the same error.
+    /// Records the end of a script with this code. Without `pcall`, a second attempt would only end with the same error.
     #[inline]
-    pub(crate) fn note_script_end(&mut self, code: &[u8]) {
+    pub(crate) fn track_script_end(&mut self, code: &[u8]) {
         const PCALL: &[u8] = b"pcall";
         if has_database_quotas() {
             self.find_later_excess();

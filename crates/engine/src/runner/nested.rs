@@ -12,7 +12,7 @@
 //!
 //! Invariant: a command runs only once here. If it needs a spilled value that was not read ahead, it reads it while it
 //! runs.
-#![expect(unsafe_code, reason = "a call lends itself to one with shorter-lived arguments")]
+#![expect(unsafe_code, reason = "a call is reborrowed as one with shorter-lived arguments")]
 
 use crate::context::call::{Call, Flow};
 use crate::context::host::Host;
@@ -85,7 +85,7 @@ impl<'c> Call<'c> {
             }
             Ok(Flow::Begun(_)) => unreachable!("a reply within another one is whole"),
             Err(error) => {
-                self.note_failure(Some(resolved), &error, origin);
+                self.track_failure(Some(resolved), &error, origin);
                 self.reply.rewind(start);
                 self.reply.error(error.reply());
                 if self.has_strayed() {
@@ -119,11 +119,11 @@ impl<'c> Call<'c> {
     /// As [`Call::step`], for a command that a script calls: its arguments live only while it runs, and its reply is
     /// written to `out` in `protocol`.
     pub fn nested(&mut self, resolved: Resolved, args: Args<'_>, protocol: Protocol, out: &mut Vec<u8>) -> Stepped {
-        self.lend(args, out, protocol, |call, args| call.step(resolved, args, Origin::Script))
+        self.reborrow(args, out, protocol, |call, args| call.step(resolved, args, Origin::Script))
     }
 
     /// Runs `work` with this call, but with other arguments and another buffer for the reply.
-    pub(crate) fn lend<'s, R>(
+    pub(crate) fn reborrow<'s, R>(
         &'s mut self,
         args: Args<'s>,
         out: &'s mut Vec<u8>,

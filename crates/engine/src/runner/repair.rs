@@ -7,9 +7,9 @@ use crate::types::error::{Error, Limit};
 use crate::types::outcome::Retry;
 
 impl Call<'_> {
-    /// Notes the error of the command, or of one of its steps.
+    /// Records the error of the command, or of one of its steps.
     #[cold]
-    pub(crate) fn note_damage(&mut self, error: &Error) {
+    pub(crate) fn track_damage(&mut self, error: &Error) {
         if error.limit() == Some(Limit::Damage) {
             self.state().has_met_damage = true;
         }

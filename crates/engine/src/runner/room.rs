@@ -64,7 +64,7 @@ impl Call<'_> {
         self.mode.checks().process
     }
 
-    /// Whether a write may do less than it was asked to for lack of memory. It may not if another run must have the same result.
+    /// Whether a write may do less than it was asked to for lack of memory. It may not if another attempt must have the same result.
     pub fn may_do_less(&self) -> bool {
         self.mode == Mode::Client && self.state.as_ref().is_none_or(|state| state.choices.is_none())
     }

@@ -49,7 +49,7 @@ impl Call<'_> {
         self.state.as_ref().is_some_and(|state| matches!(state.retry, Some(Retry::Strayed)))
     }
 
-    /// Notes the keys of a script that begins.
+    /// Records the keys of a script that begins.
     pub(crate) fn declare_slots(&mut self, script: &Resolved) {
         let has_several = self.footprint.has_several_slots();
         let declared = if has_several { slots_of(&[(*script, self.args)]) } else { BTreeSet::new() };

@@ -191,7 +191,7 @@ impl Scripts {
     /// The script with this name.
     pub fn find(&self, sha: &Digest) -> Option<Arc<Script>> {
         let script = Arc::clone(held(&self.known).scripts.get(sha)?);
-        self.note_use(&script);
+        self.mark_used(&script);
         Some(script)
     }
 
@@ -209,12 +209,12 @@ impl Scripts {
     pub(crate) fn is_used_again(&self, script: &Script) -> bool {
         let is_known = script.of == self.number && !script.is_gone.load(Ordering::Relaxed);
         if is_known {
-            self.note_use(script);
+            self.mark_used(script);
         }
         is_known
     }
 
-    fn note_use(&self, script: &Script) {
+    fn mark_used(&self, script: &Script) {
         script.used.store(self.clock.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
@@ -255,7 +255,7 @@ impl Scripts {
             is_gone: AtomicBool::new(false),
             of: self.number,
         });
-        self.note_use(&script);
+        self.mark_used(&script);
         known.memory.set(known.memory.bytes() + script_bytes(body));
         known.scripts.insert(*sha, Arc::clone(&script));
         script
@@ -412,7 +412,7 @@ impl Scripts {
         self.surroundings.get().map_or(0, |surroundings| surroundings.monotonic_ms())
     }
 
-    /// Registers a run that has been going on for a while.
+    /// Registers a script that has been running for a while.
     pub fn watch(self: &Arc<Self>, about: About) -> Arc<Running> {
         let running = Arc::new(Running {
             scripts: Arc::clone(self),
@@ -446,7 +446,7 @@ fn script_bytes(body: &[u8]) -> usize {
     body.len() + size_of::<Script>() + size_of::<(Digest, Arc<Script>)>()
 }
 
-/// Facts about a run when it is registered.
+/// Facts about a running script when it is registered.
 #[derive(Debug, Default)]
 pub struct About {
     /// The name of the script or function.

@@ -132,7 +132,7 @@ mod tests {
         drop(partition);
         assert_eq!(revealed(), Some(position));
         let _held = keyspace.lock(LIBRARY_PARTITION);
-        assert_eq!(revealed(), Some(position), "it was noted");
+        assert_eq!(revealed(), Some(position), "it was recorded");
     }
 
     #[test]

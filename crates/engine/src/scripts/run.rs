@@ -4,7 +4,7 @@
 //! take locks ─► read spilled values of its keys ─► script ─► redis.call: look up, check, run ─► … ─► reply
 //! ```
 //!
-//! A script's commands run in one transaction (`engine/nested.rs`), so all their changes are one batch. All locks are taken
+//! A script's commands run in one transaction (`runner/nested.rs`), so all their changes are one batch. All locks are taken
 //! before the script begins: the partitions of its declared keys if its code can reach no others (`declared_keys.rs`), and
 //! otherwise all partitions. See docs/adr/0012-scripts-and-their-locks.md.
 //!
@@ -407,7 +407,7 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
     }
     if key_count == 0 && call.footprint.has_several_slots() && call.tx.keyspace().share().is_spread {
         // It runs in one shard, and cannot know whether its transaction has written in another.
-        call.note_write();
+        call.mark_written();
     }
     let own_seed = call.repeated_random().map(|seed| lua.replace_seed(seed));
     let start = (is_atomic && call.is_undoable()).then(|| call.savepoint());
@@ -439,10 +439,10 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
     own_seed.inspect(|seed| _ = lua.replace_seed(*seed));
     let has_written = within.has_written;
     if let Some(limit) = within.catchable.take().filter(|limit| is_uncaught(limit, &ended, reply)) {
-        call.note_failure(None, &limit, Origin::Script);
+        call.track_failure(None, &limit, Origin::Script);
     }
     let (Target::Script { body: code, .. } | Target::Function { code, .. }) = target;
-    call.note_script_end(code);
+    call.track_script_end(code);
     call.session.db = db;
     call.tx.set_db(db);
     call.set_script(None);
@@ -492,7 +492,7 @@ fn judge(
     }
 }
 
-/// The result of a run, which has written `reply` if it wrote anything.
+/// The result of a script, which has written `reply` if it wrote anything.
 pub(crate) fn outcome_of(ended: Result<Outcome, Failure>, kind: Kind, reply: &[u8]) -> Result<(), Error> {
     match ended {
         Ok(outcome) if outcome.is_error => {
@@ -575,7 +575,7 @@ impl ScriptHost for Within<'_, '_> {
             Err(error) => {
                 self.call.observer.refused(&args, error.reply());
                 Reply::new(reply, protocol).error(error.reply());
-                self.call.note_failure(None, &error, Origin::Script);
+                self.call.track_failure(None, &error, Origin::Script);
                 return if self.must_abort() { Called::Aborted } else { Called::Declined };
             }
         };

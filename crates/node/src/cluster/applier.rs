@@ -126,7 +126,7 @@ impl Applier<'_> {
         self.start = node.checkpoints_start();
         self.stored_end = node.journal.tail();
         cluster.applied_end.store(self.start.to_raw(), Ordering::Release);
-        node.repair_noted().map_err(|at| {
+        node.repair_recorded_page().map_err(|at| {
             self.damage = Some(format!("the page at {at} is damaged, and no other replica has sent a copy"));
             journal::Error::PositionUnknown { at }
         })?;
@@ -283,14 +283,15 @@ impl Node {
     ///
     /// # Errors
     /// The position of a page at which applying the log would stop the process again.
-    pub(super) fn repair_noted(&self) -> Result<(), Position> {
+    pub(super) fn repair_recorded_page(&self) -> Result<(), Position> {
         let Ok(Some(text)) = read_file(&*self.disk, DAMAGED_PATH) else { return Ok(()) };
         let text = String::from_utf8_lossy(&text);
-        let noted: Vec<Position> = text.lines().filter_map(|line| line.parse().ok()).map(Position::from_raw).collect();
-        for at in &noted {
+        let recorded: Vec<Position> =
+            text.lines().filter_map(|line| line.parse().ok()).map(Position::from_raw).collect();
+        for at in &recorded {
             self.journal.add_suspect(*at);
         }
         self.repair_round(Moment::Past);
-        noted.into_iter().find(|at| self.lacks_page(*at)).map_or(Ok(()), Err)
+        recorded.into_iter().find(|at| self.lacks_page(*at)).map_or(Ok(()), Err)
     }
 }

@@ -362,7 +362,7 @@ pub(crate) fn read_data(
         }
         Some(member) => member.entries.finish(start).map_err(|disorder| corrupt_log(&disorder))?,
     }
-    verify_homes(&keyspace, &journal)?;
+    verify_positions(&keyspace, &journal)?;
     let installed = Installed { headers, pinned, key_files, entry_count };
     Ok(Data { is_salvaged, keyspace, journal, recovered, installed, member })
 }
@@ -603,7 +603,7 @@ fn salvage_pages(keyspace: &Keyspace) -> Result<(), journal::Error> {
     Ok(())
 }
 
-fn verify_homes(keyspace: &Keyspace, journal: &Journal) -> Result<(), OpenError> {
+fn verify_positions(keyspace: &Keyspace, journal: &Journal) -> Result<(), OpenError> {
     let present: std::collections::BTreeSet<u32> = journal.segments().iter().map(|segment| segment.id.0).collect();
     for id in keyspace.ids() {
         if let Some(missing) = live_segments(&keyspace.lock(id)).into_iter().find(|id| !present.contains(id)) {

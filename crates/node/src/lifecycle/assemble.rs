@@ -127,7 +127,7 @@ impl Node {
             ),
             recovered,
             manifest,
-            noted_features: Mutex::new(Features::NONE),
+            recorded_features: Mutex::new(Features::NONE),
             features: shard.map_or_else(|| EnabledFeatures::new(features), |shard| shard.main.features.clone()),
             is_main: shard.is_none(),
             split_from: AtomicU32::new(u32::MAX),

@@ -34,7 +34,7 @@ enum Probe {
     /// New files can be written, and the reserve is complete.
     Writable,
     /// Free space proves nothing now.
-    ReserveIsLent,
+    ReserveIsReleased,
     Refused(WriteFault),
 }
 
@@ -88,7 +88,7 @@ impl DiskWatch {
                 node.journal.distrust_allocation(false);
                 None
             }
-            Probe::ReserveIsLent => self.reported,
+            Probe::ReserveIsReleased => self.reported,
             Probe::Refused(fault) => Some(fault),
         };
         let lacks_room = node.watch_merge_room();
@@ -111,7 +111,7 @@ impl DiskWatch {
 }
 
 impl Node {
-    /// Notes and returns whether the disk lacks the room for a merge of key files, also after the next checkpoint.
+    /// Records and returns whether the disk lacks the room for a merge of key files, also after the next checkpoint.
     fn watch_merge_room(&self) -> bool {
         let replaced_bytes = self.key_store().counters.replaced_bytes.load(Ordering::Relaxed);
         let lacking_bytes = self.lacking_disk_bytes().saturating_sub(replaced_bytes);
@@ -139,7 +139,7 @@ impl Node {
         };
         match probe() {
             Ok(true) => Probe::Writable,
-            Ok(false) => Probe::ReserveIsLent,
+            Ok(false) => Probe::ReserveIsReleased,
             Err(error) => Probe::Refused(WriteFault::of_allocation(&*self.disk, &error)),
         }
     }

@@ -55,7 +55,7 @@ impl Timer {
                 (self.expired_ns, self.expiry_due_ns) = (now_ns, env::monotonic_ns() + pause.as_nanos() as u64);
             }
             node.memory_turn();
-            node.note_features();
+            node.record_used_features();
             node.clock_turn();
         }
         let pause = if now_ns < self.active_until_ns { node.memory_pause() } else { PERIODS[0] };

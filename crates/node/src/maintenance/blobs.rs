@@ -131,7 +131,7 @@ impl Node {
     /// The housekeeper's periodic work on blobs: settles changes, discards idle uploads, and scrubs.
     pub(crate) fn blobs_turn(&self) {
         // The disk watch logs a disk that cannot be written.
-        if let Err(error) = self.disk_reserve.lend_if_full(|| self.settle_blobs())
+        if let Err(error) = self.disk_reserve.release_if_full(|| self.settle_blobs())
             && !self.journal.is_full()
         {
             tracing::warn!(%error, "cannot move blob files; will retry");

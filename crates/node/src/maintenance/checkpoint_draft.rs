@@ -1,7 +1,7 @@
 //! Writes the checkpoint of one partition while commands change it: its new key files, and its root under a temporary name.
 //!
 //! ```text
-//! note version and position ─► for each database: buckets, a few per lock ─► root, synced
+//! take version and position ─► for each database: buckets, a few per lock ─► root, synced
 //!                                 or a pass: its changes ─► a key file ─► merges ─► its files, synced
 //! ```
 //! Deliberately not here: when a checkpoint is written, and its installation (`checkpointer.rs`).
@@ -19,9 +19,9 @@ use std::sync::Arc;
 
 /// Buckets written under one lock: about two hundred entries, which take tens of microseconds.
 const BUCKETS_PER_LOCK: usize = 32;
-/// Bytes that are appended to the journal under one lock, for values that have no home there yet. A bucket is never
+/// Bytes that are appended to the journal under one lock, for values that are not there yet. A bucket is never
 /// split.
-const HOME_BYTES_PER_LOCK: u64 = 64 << 10;
+const JOURNALED_BYTES_PER_LOCK: u64 = 64 << 10;
 /// Size of a block, and of a write. Between checkpoints, the allocator keeps this much memory.
 const BLOCK_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 64 << 10;
@@ -49,7 +49,7 @@ pub(crate) struct Draft {
     /// The size of the root.
     pub root_bytes: u64,
     /// Bytes of values appended to the journal.
-    pub home_bytes: u64,
+    pub journaled_bytes: u64,
 }
 
 struct DraftWriter<'w> {
@@ -88,7 +88,7 @@ impl Node {
         Ok(Draft { root_bytes: sink.offset, ..draft })
     }
 
-    /// Notes where the checkpoint begins.
+    /// Records where the checkpoint begins.
     fn begin_draft(&self, id: PartitionId) -> Draft {
         let partition = self.keyspace.lock(id);
         // The position is read under the lock, so every batch up to this version is before it. It is not
@@ -97,9 +97,9 @@ impl Node {
         let (start_version, start) = (partition.version(), self.checkpoint_start());
         let header = Header { partition: id, start_version, start, db_map: partition.db_map() };
         let mut pinned = live_segments(&partition);
-        // Homes set while the files are written are at or after the start.
+        // Values that are journaled while the files are written are at or after the start.
         pinned.retain(|segment| *segment < start.segment.0);
-        Draft { header, pinned, key_files: Vec::new(), scanned_bytes: 0, root_bytes: 0, home_bytes: 0 }
+        Draft { header, pinned, key_files: Vec::new(), scanned_bytes: 0, root_bytes: 0, journaled_bytes: 0 }
     }
 }
 
@@ -138,7 +138,7 @@ impl<'w> DraftWriter<'w> {
     /// Writes the changes of `db` into a key file, and lists its files in the root. Returns false if the database was flushed meanwhile.
     fn add_pass(&mut self, db: u8, mut pass: Pass) -> Result<bool, CheckpointError> {
         let written = self.run_pass(db, &mut pass);
-        self.draft.home_bytes += pass.home_bytes;
+        self.draft.journaled_bytes += pass.home_bytes;
         let (list, has_cold_keys) = {
             let mut partition = self.lock();
             (partition.end_pass(pass, written.is_ok()), partition.db(db).has_cold_keys())
@@ -177,23 +177,23 @@ impl<'w> DraftWriter<'w> {
     fn add_buckets(&mut self, db: u8) -> Result<(), CheckpointError> {
         let mut cursor = 0;
         loop {
-            let (mut partition, home_bytes) = (self.lock(), self.draft.home_bytes);
+            let (mut partition, journaled_bytes) = (self.lock(), self.draft.journaled_bytes);
             // Only a reload can have brought them, and that aborts the cycle.
             if partition.db(db).has_cold_keys() {
                 return Err(CheckpointError::Aborted);
             }
             partition.index(db).prefetch_buckets(cursor, BUCKETS_PER_LOCK);
             for _ in 0..BUCKETS_PER_LOCK {
-                let mut homeless: Vec<Vec<u8>> = Vec::new();
+                let mut unjournaled: Vec<Vec<u8>> = Vec::new();
                 partition.index(db).scan(cursor, |entry| {
-                    homeless.extend(self.root.needs_home(&entry).then(|| entry.key().to_vec()));
+                    unjournaled.extend(self.root.needs_home(&entry).then(|| entry.key().to_vec()));
                 });
-                for key in homeless {
+                for key in unjournaled {
                     self.write_home(&mut partition, db, &key);
                 }
                 cursor = self.root.add_bucket(&partition, db, cursor);
                 let is_full = BLOCK_BYTES <= self.root.pending_bytes() || self.root.has_large();
-                if cursor == 0 || is_full || home_bytes + HOME_BYTES_PER_LOCK <= self.draft.home_bytes {
+                if cursor == 0 || is_full || journaled_bytes + JOURNALED_BYTES_PER_LOCK <= self.draft.journaled_bytes {
                     break;
                 }
             }
@@ -205,13 +205,13 @@ impl<'w> DraftWriter<'w> {
         }
     }
 
-    /// Appends a larger value to the journal, if it has no home there yet. If the journal is full, the value is written into
+    /// Appends a larger value to the journal, if it is not there yet. If the journal is full, the value is written into
     /// the checkpoint instead.
     fn write_home(&mut self, partition: &mut Partition, db: u8, key: &[u8]) {
         let place =
             partition.find_resident(db, key).filter(|place| self.root.needs_home(&partition.index(db).entry(*place)));
         let write = |place| partition.write_home(db, place, &self.node.journal, self.node.clock.wall_ms());
-        self.draft.home_bytes += place.and_then(write).unwrap_or(0);
+        self.draft.journaled_bytes += place.and_then(write).unwrap_or(0);
     }
 
     /// Writes the large values that were postponed under the last lock, and the buffers that are full.

@@ -1,4 +1,4 @@
-//! Writes checkpoints of all partitions while the node serves, and removes journal segments afterwards. One such run is
+//! Writes checkpoints of all partitions while the node serves, and removes journal segments afterwards. One such round is
 //! a *cycle*. The *tail* is the part of the journal after the start of the checkpoints, which a restart replays.
 //!
 //! ```text
@@ -62,19 +62,19 @@ struct Written {
     /// The size of the roots, and of the key files of the keys in memory, which a cycle scans.
     file_bytes: u64,
     /// Bytes of values appended to the journal. They are after the cycle's start, so they are part of the tail.
-    home_bytes: u64,
+    journaled_bytes: u64,
 }
 
 impl Written {
     /// The size of the tail at which the next cycle starts. It is at least the size of the checkpoints; otherwise
     /// scanning the keys would cost more than the commands do. Bytes that this cycle added to the tail do not count.
     fn tail_bytes_due(self, tail_bytes_min: u64) -> u64 {
-        self.home_bytes + tail_bytes_min.max(self.file_bytes + self.home_bytes)
+        self.journaled_bytes + tail_bytes_min.max(self.file_bytes + self.journaled_bytes)
     }
 
     /// As [`Written::tail_bytes_due`], when there are no writes.
     fn tail_bytes_due_quiet(self) -> u64 {
-        self.home_bytes + QUIET_TAIL_BYTES.max((self.file_bytes + self.home_bytes) / QUIET_WRITTEN_DIVISOR)
+        self.journaled_bytes + QUIET_TAIL_BYTES.max((self.file_bytes + self.journaled_bytes) / QUIET_WRITTEN_DIVISOR)
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) struct Housekeeper {
 
 impl Housekeeper {
     pub(crate) fn turn(&mut self, node: &Node) -> Next {
-        node.note_active_segment();
+        node.track_active_segment();
         let wanted = node.housekeeping.state.lock().cycles.wanted;
         let (tail, tail_bytes) = (node.journal.content_end(), node.tail_bytes());
         self.quiet_polls = match self.tail_last.replace(tail) {
@@ -116,7 +116,7 @@ impl Housekeeper {
         let is_retry_due = self.retry_ns.is_some_and(|retry_ns| retry_ns <= node.clock.monotonic_ns());
         let is_hopeless = self.retry_ns.is_some() && node.journal.is_full();
         if (wanted || self.reclaim_ns <= node.clock.monotonic_ns()) && node.can_reclaim() {
-            node.disk_reserve.lend(|| node.checkpoint_or_report());
+            node.disk_reserve.release_for(|| node.checkpoint_or_report());
             self.reclaim_ns = node.next_attempt_ns(RECLAIM_FACTOR);
         } else if wanted || is_retry_due || ((is_due || merged) && !is_hopeless) {
             node.checkpoint_or_report();
@@ -389,7 +389,7 @@ impl Node {
         }
         let written = Written {
             file_bytes: drafts.iter().map(|draft| draft.root_bytes + draft.scanned_bytes).sum(),
-            home_bytes: drafts.iter().map(|draft| draft.home_bytes).sum(),
+            journaled_bytes: drafts.iter().map(|draft| draft.journaled_bytes).sum(),
         };
         let key_files = drafts.iter().flat_map(|draft| &draft.key_files).map(|file| file.listed.bytes);
         let all_bytes = key_files.chain(drafts.iter().map(|draft| draft.root_bytes)).sum();
@@ -399,7 +399,7 @@ impl Node {
         self.checkpoints.tail_bytes_due.store(due, Ordering::Relaxed);
         self.checkpoints.tail_bytes_due_quiet.store(written.tail_bytes_due_quiet(), Ordering::Relaxed);
         self.checkpoints.finished.store(self.clock.wall_ms().0, Ordering::Release);
-        self.compaction.note_checkpoint(all_bytes, index_bytes);
+        self.compaction.set_checkpoint_size(all_bytes, index_bytes);
         self.counters.checkpoints.fetch_add(1, Ordering::Relaxed);
         if let Some(cluster) = &self.cluster {
             cluster.checkpoint_installed(self.checkpoints_start(), self.log_keep());

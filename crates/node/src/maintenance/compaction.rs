@@ -1,9 +1,9 @@
-//! Compaction passes: free the disk space that merges under load leave behind, and remove damaged segments.
+//! Compaction jobs: free the disk space that merges under load leave behind, and remove damaged segments.
 //!
 //! ```text
 //! seal the active segment, advance the log ─► checkpoint ─► choose segments ─► merge one per turn ─► checkpoint
 //! ```
-//! | a pass begins | it merges |
+//! | a job begins | it merges |
 //! |---|---|
 //! | when the node is quiet and wastes [`WASTE_PERCENT_MAX`] | the emptiest segments, until half of that is left |
 //! | with COMPACT | every segment of which an eighth is dead; then the key files of each database, and checkpoints again |
@@ -26,7 +26,7 @@ use keyspace::key_file::Waste;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A quiet node compacts when its dead bytes exceed this part of the live ones. It stops at half of that, so each pass frees
+/// A quiet node compacts when its dead bytes exceed this part of the live ones. It stops at half of that, so each job frees
 /// enough to pay for its checkpoints.
 const WASTE_PERCENT_MAX: u64 = 30;
 /// It tolerates this part of [`Node::merge_dead_bytes_min`] in any case: normally 4 MiB.
@@ -38,14 +38,14 @@ const QUIET_BYTES_PER_SECOND_MAX: u64 = 128 << 10;
 const QUIET_TIME: Duration = Duration::from_secs(3);
 /// What a quiet node may append between two turns, however close they are.
 const QUIET_BURST_BYTES: u64 = 32 << 10;
-/// The pause before a pass is repeated doubles while the passes do not reach their goal, as while a member is down.
+/// The pause before a job is repeated doubles while the jobs do not reach their goal, as while a member is down.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
 
 /// What the housekeeper does after a turn of compaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// No pass is running.
+    /// No job is running.
     Idle,
     Continue,
     Checkpoint,
@@ -58,7 +58,7 @@ enum Goal {
     Damage,
 }
 
-struct Pass {
+struct Job {
     goal: Goal,
     /// The segments that are left, the next one last. `None` until they are chosen.
     victims: Option<Vec<Usage>>,
@@ -105,7 +105,7 @@ impl Backoff {
 /// The housekeeper's state of compaction.
 #[derive(Default)]
 pub(crate) struct Compactor {
-    pass: Option<Pass>,
+    job: Option<Job>,
     /// The end of the journal after the last turn, the end of its effects, and the time.
     last: Option<(Position, Position, u64)>,
     quiet_since_ns: u64,
@@ -117,19 +117,19 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
-    /// Takes the next step of a pass, or begins one that is due.
+    /// Takes the next step of a job, or begins one that is due.
     pub(crate) fn turn(&mut self, node: &Node) -> Step {
         let is_quiet = self.is_quiet(node);
         let step = if !node.has_keys() {
-            self.pass = None;
+            self.job = None;
             node.compaction.rounds.next().inspect(|round| node.compaction.rounds.end(*round));
             Step::Idle
         } else if !node.is_loaded() {
             Step::Idle
-        } else if let Some(pass) = self.pass.take() {
-            self.continue_pass(node, pass, is_quiet)
+        } else if let Some(job) = self.job.take() {
+            self.continue_job(node, job, is_quiet)
         } else {
-            self.due_goal(node, is_quiet).map_or(Step::Idle, |goal| self.begin_pass(node, goal))
+            self.due_goal(node, is_quiet).map_or(Step::Idle, |goal| self.begin_job(node, goal))
         };
         self.last = Some((node.journal.tail(), node.journal.effects_end(), node.clock.monotonic_ns()));
         step
@@ -144,7 +144,7 @@ impl Compactor {
                 .ids()
                 .map(|id| file_bytes(id) + node.key_files_of(id).iter().map(|file| file.listed.bytes).sum::<u64>())
                 .sum();
-            node.compaction.note_checkpoint(bytes, node.index_bytes());
+            node.compaction.set_checkpoint_size(bytes, node.index_bytes());
             self.quiet_since_ns = now_ns;
             return false;
         };
@@ -183,7 +183,7 @@ impl Compactor {
         None
     }
 
-    fn begin_pass(&mut self, node: &Node, goal: Goal) -> Step {
+    fn begin_job(&mut self, node: &Node, goal: Goal) -> Step {
         // The size of the active segment leaves out its buffered records. If these cannot be written, it is not sealed.
         _ = node.journal.write_through(node.journal.tail());
         let active = node.segment_usage().pop().expect("a journal has a segment");
@@ -196,71 +196,71 @@ impl Compactor {
             tracing::warn!(%error, "cannot begin a new journal segment for compaction");
         }
         node.advance_log();
-        // Another member may be repairing its own damage, from the checkpoint that this pass would replace.
+        // Another member may be repairing its own damage, from the checkpoint that this job would replace.
         let is_recent = node.clock.monotonic_ns() < self.damaged_since_ns + PATIENCE.as_nanos() as u64;
         let may_be_needed = || node.cluster.as_ref().is_some_and(|cluster| !cluster.have_others_applied());
         if matches!(goal, Goal::Damage) && is_recent && may_be_needed() {
             self.damage.extend(node.clock.monotonic_ns());
             return Step::Idle;
         }
-        self.pass =
-            Some(Pass { goal, victims: None, dbs: None, emptied_bytes: 0, generation: node.journal.generation() });
+        self.job =
+            Some(Job { goal, victims: None, dbs: None, emptied_bytes: 0, generation: node.journal.generation() });
         Step::Checkpoint
     }
 
-    fn continue_pass(&mut self, node: &Node, mut pass: Pass, is_quiet: bool) -> Step {
-        if pass.dbs.is_some() {
-            return self.continue_with_key_files(node, pass);
+    fn continue_job(&mut self, node: &Node, mut job: Job, is_quiet: bool) -> Step {
+        if job.dbs.is_some() {
+            return self.continue_with_key_files(node, job);
         }
         let progress = &node.compaction;
-        let victims = pass.victims.get_or_insert_with(|| {
-            let victims = node.victims(pass.goal);
+        let victims = job.victims.get_or_insert_with(|| {
+            let victims = node.victims(job.goal);
             progress.segment_count.store(victims.len() as u64, Ordering::Relaxed);
             victims
         });
-        let is_disturbed = matches!(pass.goal, Goal::Quiet) && !is_quiet;
-        if is_disturbed || node.journal.refusal().is_some() || node.journal.generation() != pass.generation {
+        let is_disturbed = matches!(job.goal, Goal::Quiet) && !is_quiet;
+        if is_disturbed || node.journal.refusal().is_some() || node.journal.generation() != job.generation {
             victims.clear();
         }
-        let is_due = victims.last().is_none_or(|next| node.needs_checkpoint(pass.emptied_bytes, next));
-        let step = if 0 < pass.emptied_bytes && is_due {
-            pass.emptied_bytes = 0;
+        let is_due = victims.last().is_none_or(|next| node.needs_checkpoint(job.emptied_bytes, next));
+        let step = if 0 < job.emptied_bytes && is_due {
+            job.emptied_bytes = 0;
             Step::Checkpoint
         } else if let Some(victim) = victims.pop() {
-            node.merge_alone(victim.segment.id, pass.generation);
-            pass.emptied_bytes += victim.segment.bytes;
+            node.merge_alone(victim.segment.id, job.generation);
+            job.emptied_bytes += victim.segment.bytes;
             progress.merged_count.fetch_add(1, Ordering::Relaxed);
             Step::Continue
-        } else if matches!(pass.goal, Goal::Requested(_)) {
-            return self.continue_with_key_files(node, pass);
+        } else if matches!(job.goal, Goal::Requested(_)) {
+            return self.continue_with_key_files(node, job);
         } else {
-            self.end_pass(node, pass.goal);
+            self.end_job(node, job.goal);
             return Step::Idle;
         };
-        self.pass = Some(pass);
+        self.job = Some(job);
         step
     }
 
     /// Merges the key files of the next database. The housekeeper adds checkpoints when the replaced files become many.
-    fn continue_with_key_files(&mut self, node: &Node, mut pass: Pass) -> Step {
-        let step = if let Some((id, db)) = pass.dbs.get_or_insert_with(|| node.dbs_with_several_files()).pop() {
-            pass.emptied_bytes += node.compact_key_files(id, db).unwrap_or(0);
-            let is_short = node.disk_free_bytes().is_some_and(|free_bytes| free_bytes < 2 * pass.emptied_bytes);
+    fn continue_with_key_files(&mut self, node: &Node, mut job: Job) -> Step {
+        let step = if let Some((id, db)) = job.dbs.get_or_insert_with(|| node.dbs_with_several_files()).pop() {
+            job.emptied_bytes += node.compact_key_files(id, db).unwrap_or(0);
+            let is_short = node.disk_free_bytes().is_some_and(|free_bytes| free_bytes < 2 * job.emptied_bytes);
             if is_short { Step::Checkpoint } else { Step::Continue }
-        } else if 0 < pass.emptied_bytes {
+        } else if 0 < job.emptied_bytes {
             Step::Checkpoint
         } else {
-            self.end_pass(node, pass.goal);
+            self.end_job(node, job.goal);
             return Step::Idle;
         };
         if step == Step::Checkpoint {
-            pass.emptied_bytes = 0;
+            job.emptied_bytes = 0;
         }
-        self.pass = Some(pass);
+        self.job = Some(job);
         step
     }
 
-    fn end_pass(&mut self, node: &Node, goal: Goal) {
+    fn end_job(&mut self, node: &Node, goal: Goal) {
         let progress = &node.compaction;
         progress.segment_count.store(0, Ordering::Relaxed);
         progress.merged_count.store(0, Ordering::Relaxed);
@@ -335,7 +335,7 @@ impl Node {
         dead_bytes_min < dead_bytes && live_bytes * WASTE_PERCENT_MAX < dead_bytes * 100
     }
 
-    /// The segments that a pass merges, the first one last.
+    /// The segments that a job merges, the first one last.
     fn victims(&self, goal: Goal) -> Vec<Usage> {
         let mut usage = self.segment_usage();
         if matches!(goal, Goal::Damage) {

@@ -141,7 +141,7 @@ impl Node {
         let verified = if is_key_file(path) { key_file::verify(file) } else { checkpoint::verify(read) };
         let damage = into_open_error(verified.err().filter(Cause::is_damage)?, path).to_string();
         if is_key_file(path) {
-            self.note_damaged_key_file(path, &damage);
+            self.report_damaged_key_file(path, &damage);
         } else {
             tracing::error!("{damage}; writing a new checkpoint");
             self.counters.damaged.fetch_add(1, Ordering::Relaxed);

@@ -221,7 +221,7 @@ impl Node {
             match self.disk.open(&path).map_err(keyspace::key_file::Cause::Io) {
                 Ok(file) => _ = self.verify_checkpoint(&path, &file),
                 Err(cause) if cause.is_damage() => {
-                    self.note_damaged_key_file(&path, &format!("cannot open {path}: {cause}"));
+                    self.report_damaged_key_file(&path, &format!("cannot open {path}: {cause}"));
                 }
                 Err(_) => {}
             }
@@ -229,7 +229,7 @@ impl Node {
     }
 
     /// Logs the damage of a key file. If no key of its database is cold, the next checkpoint does without the file.
-    pub(crate) fn note_damaged_key_file(&self, path: &str, damage: &str) {
+    pub(crate) fn report_damaged_key_file(&self, path: &str, damage: &str) {
         self.counters.damaged.fetch_add(1, Ordering::Relaxed);
         let database = self.database_of_key_file(path);
         self.key_store().note_damage(path, damage, matches!(database, Some((_, _, true))));

@@ -236,7 +236,7 @@ impl Node {
         }
     }
 
-    /// Notes whether the process is nearly out of memory. It is measured only while the data, of `used` bytes, exceeds its limit.
+    /// Records whether the process is nearly out of memory. It is measured only while the data, of `used` bytes, exceeds its limit.
     fn measure_process(&self, used: u64) {
         let is_over = 0 < excess_over(self.memory_limit().spill_bytes(), used);
         self.memory.is_exhausted.store(is_over && crate::memory::process_memory::is_exhausted(), Ordering::Relaxed);
@@ -294,7 +294,7 @@ impl Node {
             used = self.measure_memory();
         }
         if let Some(mut sweep) = self.memory.sweep.try_lock() {
-            sweep.note_usage(used);
+            sweep.track_usage(used);
         }
         self.compact_some();
         if self.converting_bytes().is_none() {
@@ -598,7 +598,7 @@ impl Node {
             walked += 1;
         }
         let mut freed: u64 = keys.iter().map(|key| self.spill_one(&mut partition, sweep.db(), key, moment.now)).sum();
-        sweep.note_partition(partition.used_bytes().saturating_sub(partition.page_bytes()) as u64);
+        sweep.track_partition(partition.used_bytes().saturating_sub(partition.page_bytes()) as u64);
         let (id, garbage) = (partition.id(), partition.take_garbage());
         drop(partition);
         self.discard(garbage);
@@ -662,7 +662,7 @@ impl Node {
         freed as u64
     }
 
-    /// Spills or pages one value. If it has no home, it is appended to the journal first. Returns the bytes freed, 0 if the
+    /// Spills or pages one value. If the journal lacks it, it is appended first. Returns the bytes freed, 0 if the
     /// journal is full.
     pub(crate) fn spill_one(&self, partition: &mut Partition, db: u8, key: &[u8], now: TimeMs) -> u64 {
         let Some(place) = partition.find_resident(db, key) else { return 0 };

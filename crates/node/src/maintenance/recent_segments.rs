@@ -18,10 +18,10 @@ const KEPT_BYTES_MAX: u64 = 256 << 20;
 const FREE_BYTES_MIN: u64 = 4 * KEPT_BYTES_MAX;
 
 impl Node {
-    /// Notes which segment is active. A late call only keeps the previous ones longer.
-    pub(crate) fn note_active_segment(&self) {
+    /// Records which segment is active. A late call only keeps the previous ones longer.
+    pub(crate) fn track_active_segment(&self) {
         if self.cluster.is_some() && self.features.is_enabled(Features::RECEIPTS) {
-            self.recent_segments.lock().note(self.journal.tail().segment, self.clock.monotonic_ns());
+            self.recent_segments.lock().track(self.journal.tail().segment, self.clock.monotonic_ns());
         }
     }
 
@@ -82,7 +82,7 @@ mod tests {
     fn a_segment_is_recent_until_its_successor_is_old() {
         let mut recent = RecentSegments::default();
         let mut first_after = |active, now_ns| {
-            recent.note(SegmentId(active), now_ns);
+            recent.track(SegmentId(active), now_ns);
             recent.first().unwrap().0
         };
         assert_eq!(first_after(3, 0), 3);

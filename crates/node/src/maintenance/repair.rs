@@ -11,7 +11,7 @@
 //! Invariant: a repair journals no effect. So it changes no version, and no client or other replica can see it.
 //!
 //! Deliberately not here: asking other replicas (`cluster/copies`), and the entries that a follower cannot apply
-//! (`cluster/stall.rs`).
+//! (`node/member/stall.rs`).
 
 use crate::maintenance::copies::Peers;
 use crate::maintenance::copies::message::Moment;

@@ -1,6 +1,6 @@
 //! Measures how far the process is from the limit at which it ends: that of its control group, of `ulimit -d`, or of the machine.
 //!
-//! Deliberately not here: the limits of the data (`memory_limit.rs`), which rely on counted sizes.
+//! Deliberately not here: the limits of the data (`limit.rs`), which rely on counted sizes.
 
 /// This much of the limit stays free, and a part of the rest. That is for the allocations that are too small to be measured, for
 /// stacks, and for the kernel's tables.

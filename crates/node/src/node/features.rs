@@ -29,24 +29,24 @@ pub use crate::state::features::EnabledFeatures;
 impl Node {
     /// The current manifest, with the features that were added since the node opened.
     pub(crate) fn manifest_now(&self) -> Manifest {
-        Manifest { features: self.manifest.features.with(*self.noted_features.lock()), ..self.manifest }
+        Manifest { features: self.manifest.features.with(*self.recorded_features.lock()), ..self.manifest }
     }
 
     /// Adds `features` to the manifest, unless it has them.
     fn add_to_manifest(&self, features: Features) -> io::Result<()> {
         // Held during the write, so that two writers do not drop each other's bits.
-        let mut noted = self.noted_features.lock();
-        let before = self.manifest.features.with(*noted);
+        let mut recorded = self.recorded_features.lock();
+        let before = self.manifest.features.with(*recorded);
         if !before.has(features) {
             let manifest = Manifest { features: before.with(features), ..self.manifest };
             env::write_whole(&*self.disk, MANIFEST_PATH, &manifest.encode())?;
-            *noted = manifest.features;
+            *recorded = manifest.features;
         }
         Ok(())
     }
 
     /// Adds queues and blobs to the manifest if the data uses them. If the write fails, the next call retries it.
-    pub(crate) fn note_features(&self) {
+    pub(crate) fn record_used_features(&self) {
         if self.manifest_now().features.has(Features::QUEUES.with(Features::BLOBS)) {
             return;
         }

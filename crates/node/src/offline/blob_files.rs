@@ -107,9 +107,9 @@ pub(crate) fn replay_start(disk: &dyn Disk, partition_count: u16) -> Result<Opti
 }
 
 pub(crate) fn read_log(offline: &Offline, start: Option<Position>) -> Result<Entries, OpenError> {
-    let (mut entries, mut noted) = (Entries::new(), Ok(()));
-    offline.records(start, |record| noted = noted.and_then(|()| entries.add_record(record)))?;
-    noted.map(|()| entries).map_err(|disorder| corrupt_log(&disorder))
+    let (mut entries, mut recorded) = (Entries::new(), Ok(()));
+    offline.records(start, |record| recorded = recorded.and_then(|()| entries.add_record(record)))?;
+    recorded.map(|()| entries).map_err(|disorder| corrupt_log(&disorder))
 }
 
 /// Finds all files that blobs refer to. Returns `None` if the directory cannot have any.
@@ -185,7 +185,7 @@ impl Check {
         self.offline.records(start, |record| {
             // A former leader may have journaled batches that never took effect.
             if entries.as_ref().is_none_or(|entries| entries.owns(at, record.head.term)) {
-                tail.note(record, files_of);
+                tail.apply(record, files_of);
             }
             at.offset += record.stored_bytes;
             if record.head.kind == RecordKind::Seal {
@@ -296,7 +296,7 @@ impl Check {
 }
 
 impl Tail {
-    fn note(&mut self, record: &Record<'_>, files_of: FilesOf) {
+    fn apply(&mut self, record: &Record<'_>, files_of: FilesOf) {
         if !record.head.kind.has_effects() {
             return;
         }

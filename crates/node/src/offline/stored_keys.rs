@@ -68,12 +68,12 @@ impl StoredKeys {
         for batch in batch::batches(head, body).iter().flatten() {
             let mut reader = Reader::new(batch.effects);
             while let Ok((db, effect)) = Effect::decode(&mut reader) {
-                self.note_effect(batch.partition, db, &effect);
+                self.apply_effect(batch.partition, db, &effect);
             }
         }
     }
 
-    fn note_effect(&mut self, id: PartitionId, db: u8, effect: &Effect<'_>) {
+    fn apply_effect(&mut self, id: PartitionId, db: u8, effect: &Effect<'_>) {
         match *effect {
             Effect::FlushDb => self.names.retain(|(of, in_db, _)| (*of, *in_db) != (id, db)),
             Effect::Delete { key } => _ = self.names.remove(&(id, db, key.to_vec())),

@@ -49,7 +49,7 @@ impl Blobs {
     /// Takes the changes of the batches since the last call. Lock `waiting` first.
     pub(crate) fn take_changes(&self, keyspace: &Keyspace) -> Vec<(Position, BlobFileChanges)> {
         let changes = keyspace.take_blob_file_changes();
-        self.staged.note_named(&changes);
+        self.staged.mark_named(&changes);
         changes
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Default)]
 pub(crate) struct Compaction {
     pub(crate) rounds: Rounds,
-    /// The segments of the running pass, and how many of them are merged. Without a pass, both are 0.
+    /// The segments of the running job, and how many of them are merged. Without a job, both are 0.
     pub(crate) segment_count: AtomicU64,
     pub(crate) merged_count: AtomicU64,
     /// The size of the checkpoints, and [`Node::index_bytes`](crate::node::Node::index_bytes) when they were written.
@@ -16,7 +16,7 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    pub(crate) fn note_checkpoint(&self, file_bytes: u64, index_bytes: u64) {
+    pub(crate) fn set_checkpoint_size(&self, file_bytes: u64, index_bytes: u64) {
         self.checkpoint_bytes.store(file_bytes, Ordering::Relaxed);
         self.checkpoint_index_bytes.store(index_bytes, Ordering::Relaxed);
     }

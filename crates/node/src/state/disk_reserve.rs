@@ -56,7 +56,7 @@ impl DiskReserve {
         DiskReserve { disk, file_count, bytes: AtomicU64::new(RESERVE_BYTES_MAX), state: Mutex::default() }
     }
 
-    /// Takes from the disk what the reserve lacks. Returns false, and does nothing, while it is lent.
+    /// Takes from the disk what the reserve lacks. Returns false, and does nothing, while it is released.
     ///
     /// # Errors
     /// The reserve is incomplete.
@@ -84,15 +84,15 @@ impl DiskReserve {
     }
 
     /// Frees the reserve while `work` runs.
-    pub(crate) fn lend<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn release_for<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
         let _released = self.release();
         work()
     }
 
     /// Runs `work`. If the disk is full, runs it again with the reserve.
-    pub(crate) fn lend_if_full(self: &Arc<Self>, work: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    pub(crate) fn release_if_full(self: &Arc<Self>, work: impl Fn() -> io::Result<()>) -> io::Result<()> {
         match work() {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => self.lend(work),
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => self.release_for(work),
             done => done,
         }
     }

@@ -11,7 +11,7 @@ pub(crate) const KEPT_NS: u64 = 15_000_000_000;
 pub(crate) struct RecentSegments(VecDeque<(SegmentId, u64)>);
 
 impl RecentSegments {
-    pub(crate) fn note(&mut self, active: SegmentId, now_ns: u64) {
+    pub(crate) fn track(&mut self, active: SegmentId, now_ns: u64) {
         // A snapshot may have replaced the journal.
         self.0.retain(|(id, _)| *id <= active);
         if self.0.back().is_none_or(|(last, _)| *last < active) {

@@ -25,7 +25,7 @@ impl StagedFiles {
     }
 
     /// Leaves the files that these batches name to the journal.
-    pub(crate) fn note_named(&self, batches: &[(Position, BlobFileChanges)]) {
+    pub(crate) fn mark_named(&self, batches: &[(Position, BlobFileChanges)]) {
         let kept = batches.iter().flat_map(|(_, change)| &change.kept);
         for file in self.take(kept) {
             file.name();

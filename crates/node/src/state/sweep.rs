@@ -48,19 +48,19 @@ impl Sweep {
         self.cursor
     }
 
-    /// Notes the memory usage, also below the limit. After deletions, new values can come in without exceeding the old threshold.
-    pub fn note_usage(&mut self, used: u64) {
+    /// Records the memory usage, also below the limit. After deletions, new values can come in without exceeding the old threshold.
+    pub fn track_usage(&mut self, used: u64) {
         self.rested_bytes = self.rested_bytes.map(|rested| rested.min(used));
     }
 
-    /// Notes the memory usage of the partition that is being visited.
-    pub fn note_partition(&mut self, used: u64) {
+    /// Records the memory usage of the partition that is being visited.
+    pub fn track_partition(&mut self, used: u64) {
         self.partition_bytes = Some(self.partition_bytes.map_or(used, |lowest| lowest.min(used)));
     }
 
     /// Whether a sweep may find something while `used` bytes are in use.
     pub fn is_awake(&mut self, used: u64) -> bool {
-        self.note_usage(used);
+        self.track_usage(used);
         self.rested_bytes.is_none_or(|rested| rested + GROWTH_BYTES <= used)
     }
 
@@ -96,7 +96,7 @@ mod tests {
         sweep.advance(77, freed, 2, used);
         assert_eq!((sweep.partition(), sweep.db(), sweep.cursor()), (0, 0, 77));
         for step in 1..=2 * usize::from(STEP_COUNT) {
-            sweep.note_partition(seen / 2);
+            sweep.track_partition(seen / 2);
             sweep.advance(0, 0, 2, used);
             let (partition, step) = (step / usize::from(STEP_COUNT) % 2, (step % usize::from(STEP_COUNT)) as u8);
             let db = match step / DB_COUNT as u8 {

@@ -53,7 +53,7 @@ pub struct Log {
 impl Log {
     /// Adds a refusal. `entry` has everything except its number and count. If there are more than `count_max` entries,
     /// the oldest are removed.
-    pub fn note(&mut self, entry: Entry, count_max: usize) {
+    pub fn add(&mut self, entry: Entry, count_max: usize) {
         if count_max == 0 {
             return;
         }
@@ -139,7 +139,7 @@ mod tests {
     fn what_is_alike_is_counted_and_comes_first() {
         let mut log = Log::default();
         for (object, at_ms) in [("a", 0), ("b", 1), ("a", 60_000), ("a", 120_001)] {
-            log.note(entry(object, at_ms), 128);
+            log.add(entry(object, at_ms), 128);
         }
         let expected = [("a", 1, 2, 120_001, 120_001), ("a", 2, 0, 0, 60_000), ("b", 1, 1, 1, 1)];
         assert_eq!(shown(&log), expected.map(|(o, c, id, from, to)| (o.to_owned(), c, id, from, to)));
@@ -148,10 +148,10 @@ mod tests {
     #[test]
     fn only_so_many_are_kept() {
         let mut log = Log::default();
-        (0..10).for_each(|n| log.note(entry(&n.to_string(), n), 5));
+        (0..10).for_each(|n| log.add(entry(&n.to_string(), n), 5));
         assert_eq!(log.newest(usize::MAX).len(), 5);
         assert_eq!(shown(&log)[0].0, "9");
-        log.note(entry("x", 11), 0);
+        log.add(entry("x", 11), 0);
         assert_eq!(log.newest(2).len(), 2);
         log.clear();
         assert_eq!(log.newest(9).len(), 0);

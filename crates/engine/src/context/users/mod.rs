@@ -159,7 +159,7 @@ pub(crate) struct Affected {
 }
 
 impl Affected {
-    fn note(&mut self, name: &[u8], before: &User, after: &User) {
+    fn add(&mut self, name: &[u8], before: &User, after: &User) {
         if let Some(left) = after.channels_left(before) {
             self.fewer_channels.insert(name.to_vec(), left);
         }
@@ -268,7 +268,7 @@ impl Users {
         if let Some(account) = accounts.get(name) {
             let before = account.user();
             let after = before.changed(rules, defaults)?;
-            affected.note(name, &before, &after);
+            affected.add(name, &before, &after);
             account.set(after);
         } else {
             let user = User::new(defaults).changed(rules, defaults)?;
@@ -281,7 +281,7 @@ impl Users {
     pub(crate) fn put(&self, name: &[u8], user: User, affected: &mut Affected) {
         let mut accounts = self.accounts.write();
         if let Some(account) = accounts.get(name) {
-            affected.note(name, &account.user(), &user);
+            affected.add(name, &account.user(), &user);
             account.set(user);
         } else {
             accounts.insert(name.to_vec(), Account::new(name, user));
@@ -314,7 +314,7 @@ impl Users {
             let kept = if name == DEFAULT { Some(Arc::clone(&self.default)) } else { before.remove(&name) };
             let account = match kept {
                 Some(account) => {
-                    affected.note(&name, &account.user(), &user);
+                    affected.add(&name, &account.user(), &user);
                     account.set(user);
                     account
                 }

@@ -1,18 +1,18 @@
 //! The quota `database-bytes`. Commands that may add data run first, and are undone if the database has grown beyond its ceiling.
 //!
 //! Workers must write in order to drain a full database. So producers are stopped first, and each element that a worker
-//! [takes](keyspace::Tx::taken_count) from a nearly full database lends it some room:
+//! [takes](keyspace::Tx::taken_count) from a nearly full database adds to its *overdraft*, the room above its quota:
 //!
 //! | changes | ceiling |
 //! |---|---|
 //! | with a push to a list, and no element taken | 90% of the quota |
-//! | of any other command | the quota, and half of the loan |
-//! | of any other transaction or script | the quota, and the loan |
-//! | of a transaction over several shards that takes an element in any of them | the quota, and the largest loan |
+//! | of any other command | the quota, and half of the overdraft |
+//! | of any other transaction or script | the quota, and the overdraft |
+//! | of a transaction over several shards that takes an element in any of them | the quota, and the largest overdraft |
 //!
-//! Deliberately not here: counting the bytes ([`keyspace::shard::usage`]), and ending a loan (`ops::quotas`).
+//! Deliberately not here: counting the bytes ([`keyspace::shard::usage`]), and ending an overdraft (`ops::quotas`).
 
-use crate::catalog::quotas::{DatabaseQuota, QuotaKind, grown_loan, loan_bytes_max, nearly_full_bytes};
+use crate::catalog::quotas::{DatabaseQuota, QuotaKind, grown_overdraft, nearly_full_bytes, overdraft_bytes_max};
 use crate::context::call::{Call, Flow};
 use crate::context::observer::Origin;
 use crate::context::spec::Spec;
@@ -25,8 +25,8 @@ use crate::types::route::Dispatch;
 use base::{DB_COUNT, DbId};
 use wire::args::Args;
 
-/// The room that a taken element lends for the worker's own records, besides twice its size.
-const LENT_BYTES: u64 = 64 << 10;
+/// The room that a taken element earns for the worker's own records, besides twice its size.
+const OVERDRAFT_STEP_BYTES: u64 = 64 << 10;
 
 /// Whether a command can take elements.
 pub fn may_take(spec: &Spec) -> bool {
@@ -35,7 +35,7 @@ pub fn may_take(spec: &Spec) -> bool {
 }
 
 impl Writes {
-    /// What a command does if it changes anything. Only its run shows whether it takes elements.
+    /// What a command does if it changes anything. Only running it shows whether it takes elements.
     fn of(table: &Table, spec: &Spec, args: &Args<'_>) -> Writes {
         let adds = match spec.name {
             _ if spec.route.dispatch == Dispatch::ListMove => false,
@@ -54,7 +54,7 @@ impl Writes {
             pushes: matches!(spec.name, "lpush" | "rpush" | "lpushx" | "rpushx"),
             takes: false,
             are_steps: false,
-            lent_bytes: 0,
+            overdraft_bytes: 0,
         }
     }
 
@@ -65,8 +65,8 @@ impl Writes {
     fn ceiling(self, quota: &DatabaseQuota) -> u64 {
         match (self.are_of_producer(), self.are_steps) {
             (true, _) => quota.limit - quota.limit / 10,
-            (false, false) => quota.limit + quota.lent_bytes / 2,
-            (false, true) => quota.limit + quota.lent_bytes.max(self.lent_bytes),
+            (false, false) => quota.limit + quota.overdraft_bytes / 2,
+            (false, true) => quota.limit + quota.overdraft_bytes.max(self.overdraft_bytes),
         }
     }
 }
@@ -76,7 +76,7 @@ impl Call<'_> {
         self.mode.checks().quota && !self.session.ignores_database_quota
     }
 
-    /// Lets the following commands use the largest loan. The caller commits them only if their transaction takes an element, here or
+    /// Lets the following commands use the largest overdraft. The caller commits them only if their transaction takes an element, here or
     /// in another shard.
     pub fn judge_as_worker(&mut self) {
         self.state().worker = Some(WorkerPart { has_taken: false });
@@ -105,7 +105,7 @@ impl Call<'_> {
     pub(crate) fn handle_under_quota(&mut self, resolved: Resolved, origin: Origin) -> Result<Flow, Error> {
         let spec = resolved.spec;
         if origin != Origin::Client {
-            self.note_repeatability(resolved);
+            self.track_repeatability(resolved);
         }
         if !spec.flags.has(Flags::WRITE) {
             return self.relay_or_handle(resolved, origin);
@@ -133,13 +133,14 @@ impl Call<'_> {
             let used_bytes = self.tx.keyspace().usage.total_bytes(db);
             // A pop has its elements in the reply, and a removal by name in the arguments.
             let taken_bytes = self.reply.since(start).len().max(self.args.iter().map(<[u8]>::len).sum());
-            let bytes = taken_count * LENT_BYTES + 2 * taken_bytes as u64;
+            let bytes = taken_count * OVERDRAFT_STEP_BYTES + 2 * taken_bytes as u64;
             if let Some(all) = self.undo().map(|undo| &mut undo.writes) {
-                all.lent_bytes = grown_loan(quota.lent_bytes.max(all.lent_bytes), quota.limit, used_bytes, bytes);
+                all.overdraft_bytes =
+                    grown_overdraft(quota.overdraft_bytes.max(all.overdraft_bytes), quota.limit, used_bytes, bytes);
             }
             self.at_end(move |ending| {
                 if let Ending::Commit(host, _) = ending {
-                    host.users().quotas().lend((db, quota.limit), used_bytes, bytes);
+                    host.users().quotas().grow_overdraft((db, quota.limit), used_bytes, bytes);
                 }
             });
         }
@@ -173,7 +174,7 @@ impl Call<'_> {
             let Some(quota) = quotas.of_database(db).filter(|_| grown_bytes != 0) else { continue };
             let ceiling = match self.worker_part() {
                 _ if quota.evicts => quota.limit,
-                Some(_) => quota.limit.saturating_add(loan_bytes_max(quota.limit)),
+                Some(_) => quota.limit.saturating_add(overdraft_bytes_max(quota.limit)),
                 None => writes.ceiling(&quota),
             };
             let is_full = ceiling.checked_sub(grown_bytes).is_none_or(|room| {

@@ -22,7 +22,7 @@ impl Quotas {
     }
 }
 
-/// Evicts until each such database is within its quota. Notes those that have nothing left to evict in the command's state.
+/// Evicts until each such database is within its quota. Records those that have nothing left to evict in the command's state.
 #[cold]
 #[inline(never)]
 pub(crate) fn make_room(engine: Engine<'_>, moment: &Moment, scratch: &mut Scratch) {

@@ -157,7 +157,7 @@ impl<'n> Performer<'n> {
     /// The member neither votes nor replicates meanwhile.
     fn save(&self, path: &str, write: impl Fn() -> std::io::Result<()>) -> Result<(), Stopped> {
         let saved = loop {
-            let Err(source) = self.node.disk_reserve.lend_if_full(&write) else { break Ok(()) };
+            let Err(source) = self.node.disk_reserve.release_if_full(&write) else { break Ok(()) };
             if env::WriteFault::of(&source).is_none() {
                 break Err(self.stop(journal::Error::SyncFailed { file: path.to_owned(), source }));
             }
@@ -192,7 +192,7 @@ impl<'n> Performer<'n> {
     /// there.
     fn set_closed(&self, is_closed: bool) {
         let (node, cluster) = (self.node, self.cluster);
-        let note_end = || {
+        let record_end = || {
             if is_closed {
                 // The live state contains nothing after this position, until an entry is applied or loaded.
                 cluster.applied_end.fetch_max(node.journal.effects_end().to_raw(), Ordering::AcqRel);
@@ -200,12 +200,12 @@ impl<'n> Performer<'n> {
         };
         // Once this node does not serve, checkpoints begin at `applied_end`. Its old value may be in a removed segment,
         // so update it now, and not only after a slow script has released its locks.
-        note_end();
+        record_end();
         cluster.is_open.store(false, Ordering::Release);
         for id in node.keyspace.ids() {
             node.keyspace.lock(id).is_closed = is_closed;
         }
-        note_end();
+        record_end();
         cluster.is_open.store(!is_closed, Ordering::Release);
     }
 

@@ -538,8 +538,8 @@ impl Cluster {
         Position::from_raw(self.log_start.load(Ordering::Acquire))
     }
 
-    pub(crate) fn update_drafts(&self, note: impl FnOnce(&mut Drafts)) {
-        note(&mut self.drafts.lock());
+    pub(crate) fn update_drafts(&self, update: impl FnOnce(&mut Drafts)) {
+        update(&mut self.drafts.lock());
         self.drafts_changed.notify_all();
     }
 

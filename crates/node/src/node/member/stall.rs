@@ -6,7 +6,7 @@
 //! A load needs no value that was written after the checkpoint, and asks for the others at the versions that the other replicas'
 //! checkpoints probably have, too.
 //!
-//! A page cannot be waited for in the middle of an effect. There the process notes the position in [`DAMAGED_PATH`] and
+//! A page cannot be waited for in the middle of an effect. There the process records the position in [`DAMAGED_PATH`] and
 //! restarts, and the page is repaired before the entries are applied.
 //!
 //! Invariant: from before a half-applied record is unlocked until a load has succeeded, the live state is neither read nor
@@ -46,7 +46,7 @@ impl Cluster {
         self.update_drafts(|drafts| drafts.loads += 1);
     }
 
-    /// Notes that a job has failed for `reason`, after it has run for `took`.
+    /// Records that a job has failed for `reason`, after it has run for `took`.
     pub(crate) fn stall(&self, reason: &str, took: Duration) {
         self.invalidate_state();
         let mut stall = self.stall.lock();
