@@ -18,6 +18,9 @@ const LAYERS: &[(&str, &[&str])] = &[
         "lib", "checksums", "digest", "checkpoint", "replay", "read_ahead", "prefetch", "eviction", "tx", "shard",
         "partition", "database", "key_file", "record", "index",
     ]),
+    ("crates/node/src", &[
+        "lib", "lifecycle", "cluster", "maintenance", "node", "state", "offline", "directory", "memory", "clock", "pool",
+    ]),
     ("crates/service/src", &[
         "lib", "live_settings", "unix_socket", "listener", "accepted", "resp", "forwarding", "proxied_session",
         "deleted_users", "executor", "host", "alarms", "stats", "catalog", "users", "memory", "blob_io", "server",
