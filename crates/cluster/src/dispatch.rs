@@ -110,7 +110,7 @@ async fn serve(
             Purpose::Copy => copy::receive_snapshot(&coordinator, stream).await,
             Purpose::Client => forwarding::serve(&coordinator, stream, member).await,
             Purpose::FramedClient => forwarding::serve_framed(&coordinator, stream, member).await,
-            Purpose::SharedClients => mixed::serve_shared(&coordinator, stream, member).await,
+            Purpose::SharedClients => mixed::shared::serve(&coordinator, stream, member).await,
             Purpose::Address => own_address::serve(&coordinator, stream).await,
             Purpose::BlobFiles => transfer::serve(&coordinator, stream).await,
             Purpose::Features => features::serve(&coordinator.node, stream).await,

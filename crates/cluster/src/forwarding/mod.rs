@@ -29,10 +29,9 @@ pub(crate) mod stop;
 pub(crate) mod unframed;
 
 use crate::member::coordinator::{Coordinator, dial_member};
+use crate::member::forwarded::{Upstream, monitor_source, serve_client};
 use clients::Client;
 use config::Port;
-use engine::host::Clients;
-use engine::waiting::ClientNode;
 use net::forwarded::ForwardedStream;
 use net::handshake::{Credentials, Purpose};
 use net::stream::Stream;
@@ -42,15 +41,11 @@ use replication::MemberId;
 use service::Server;
 use service::executor::Executor;
 use service::forwarding::ForwardResult;
-use service::protocol::Accepted;
 use service::server::forwarded_client::{ClientProtocol, ForwardedClient};
 use service::shards::LEADER_WAIT_MAX;
 use service::socket::Socket;
 use std::future::{pending, poll_fn};
 use std::io;
-use std::net::SocketAddr;
-use std::os::fd::{AsRawFd, RawFd};
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -198,7 +193,7 @@ impl Opening<'_> {
                 return Err(ForwardResult::BecameLeader);
             }
             tokio::select! {
-                sent = mixed::open(&self, cluster, leader, credentials) => if let Ok(upstream) = sent {
+                sent = self.open(cluster, leader, credentials) => if let Ok(upstream) = sent {
                     return Ok((leader, upstream));
                 },
                 _ = cluster.await_new_leader(leader) => {}
@@ -208,9 +203,21 @@ impl Opening<'_> {
         }
     }
 
-    async fn send_to(&self, cluster: &Cluster, leader: MemberId, credentials: &Credentials) -> io::Result<Stream> {
+    /// Opens the link of the client to the leader, and sends the client's state.
+    async fn open(&self, cluster: &Cluster, leader: MemberId, credentials: &Credentials) -> io::Result<Stream> {
+        if self.has_frames
+            && self.protocol == ClientProtocol::Resp
+            && !self.server.has_failover()
+            && let Some(channel) = mixed::shared::open(self.server, cluster, leader, credentials).await?
+        {
+            return self.send_on(channel).await;
+        }
         let purpose = if self.has_frames { Purpose::FramedClient } else { Purpose::Client };
-        self.send_on(dial_member(cluster, leader, credentials, purpose).await?).await
+        let mut upstream = self.send_on(dial_member(cluster, leader, credentials, purpose).await?).await?;
+        if self.protocol == ClientProtocol::Amqp {
+            mixed::amqp::skip_start(&mut upstream).await?;
+        }
+        Ok(upstream)
     }
 
     async fn send_on(&self, mut upstream: Stream) -> io::Result<Stream> {
@@ -229,11 +236,6 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream, source:
     let (server, upstream) = (Arc::clone(&coordinator.server), Upstream::of(&stream, source)?);
     serve_client(server, stream, upstream, forwarded, (port, false), await_death(coordinator, source)).await;
     Ok(())
-}
-
-/// Checks that the node answers which has forwarded a client, if it has named itself.
-pub(crate) fn monitor_source(server: &Server, source: Option<MemberId>) -> Option<Arc<ClientNode>> {
-    source.map(|member| server.router().monitor_node(member.0))
 }
 
 /// Waits until the first node of a client is found dead. A node that is frozen or cut off closes no connection, so its AMQP
@@ -258,55 +260,4 @@ pub(crate) async fn serve_framed(
     let upstream = Upstream::of(&stream, source)?;
     serve_client(Arc::clone(&coordinator.server), stream, upstream, forwarded, (port, false), pending()).await;
     Ok(())
-}
-
-/// The TCP connection on which a client is forwarded.
-#[derive(Clone, Copy)]
-pub(crate) struct Upstream {
-    peer: SocketAddr,
-    local: SocketAddr,
-    descriptor: RawFd,
-    /// The member that has opened it, if it is known.
-    source: Option<MemberId>,
-}
-
-impl Upstream {
-    pub(crate) fn of(stream: &Stream, source: Option<MemberId>) -> io::Result<Upstream> {
-        let tcp = stream.tcp();
-        Ok(Upstream { peer: tcp.peer_addr()?, local: tcp.local_addr()?, descriptor: tcp.as_raw_fd(), source })
-    }
-}
-
-/// Serves a forwarded client until its connection ends, or `gone` is ready.
-pub(crate) async fn serve_client(
-    server: Arc<Server>,
-    stream: Stream,
-    upstream: Upstream,
-    mut forwarded: ForwardedClient,
-    (port, is_replayed): (Port, bool),
-    gone: impl Future<Output = ()>,
-) {
-    let peer = forwarded.address().unwrap_or(upstream.peer);
-    // HTTP APIs build URLs of this node from the local address.
-    let (id, local) = forwarded.origin().filter(|_| port == Port::Resp).unzip();
-    let local = local.flatten().unwrap_or(upstream.local);
-    let Some(client) = server.register_client(port, id, (peer, local), &upstream.descriptor) else {
-        return;
-    };
-    if let Some(source) = upstream.source {
-        client.set_first_node(source);
-    }
-    let (clients, id) = (Arc::clone(&server.clients), client.id());
-    let mut socket = Socket::new(stream, client);
-    socket.read_ahead = forwarded.take_input().into();
-    let mut served = pin!(Accepted { server, port, socket, forwarded: Some(forwarded), is_replayed }.serve());
-    tokio::select! {
-        biased;
-        () = &mut served => {}
-        () = gone => {
-            clients.kill(id);
-            served.await;
-        }
-    }
-    clients.unregister(id);
 }

@@ -12,6 +12,7 @@
 //! | `view` | the members as this node itself hears from them |
 //! | `gossip` | which members are alive, as all of them report it |
 //! | `links` | finds broken links to other members, and routes around them |
+//! | `forwarded` | serves a client that another node has forwarded |
 //! | `shared_connection` | a connection with a channel for each client or replica |
 
 pub(crate) mod catalog;
@@ -19,6 +20,7 @@ pub(crate) mod coordinator;
 pub(crate) mod copies;
 pub(crate) mod copy;
 pub(crate) mod features;
+pub(crate) mod forwarded;
 pub mod gossip;
 pub mod links;
 pub(crate) mod repair;

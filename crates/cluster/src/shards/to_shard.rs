@@ -6,8 +6,9 @@
 
 use super::ShardManager;
 use super::brokers::{DIAL_TIME_MAX, Search};
-use crate::forwarding::{HOPS_MAX, Upstream, await_death, monitor_source, serve_client, unframed};
+use crate::forwarding::{HOPS_MAX, await_death, unframed};
 use crate::member::coordinator::{Coordinator, dial_member};
+use crate::member::forwarded::{Upstream, monitor_source, serve_client};
 use base::{DB_COUNT, DbId};
 use config::Port;
 use net::handshake::Purpose;

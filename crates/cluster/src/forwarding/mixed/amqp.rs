@@ -5,7 +5,7 @@ use std::io;
 use tokio::io::AsyncReadExt;
 
 /// Reads and drops the leader's connection.start: the client has received that of this node.
-pub(super) async fn skip_start(upstream: &mut Stream) -> io::Result<()> {
+pub(crate) async fn skip_start(upstream: &mut Stream) -> io::Result<()> {
     let mut type_and_channel = [0; 3];
     upstream.read_exact(&mut type_and_channel).await?;
     // The payload is followed by one byte that ends the frame.

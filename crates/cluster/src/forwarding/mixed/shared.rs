@@ -1,7 +1,7 @@
 //! The connection to the leader that the forwarded RESP clients of a node share. Each has a channel of it (ADR 0046).
 
-use crate::forwarding::{Upstream, monitor_source, serve_client};
 use crate::member::coordinator::Coordinator;
+use crate::member::forwarded::{Upstream, monitor_source, serve_client};
 use crate::member::shared_connection::SharedConnection;
 use config::Port;
 use net::forwarded::ForwardedStream;
@@ -16,7 +16,7 @@ use std::io;
 use std::sync::Arc;
 
 /// Opens a channel for a client. Returns `None` if the leader does not know shared connections.
-pub(super) async fn open(
+pub(crate) async fn open(
     server: &Server,
     cluster: &Cluster,
     leader: MemberId,
