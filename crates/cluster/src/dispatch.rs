@@ -3,7 +3,8 @@
 //! Frames are received on the accepting thread. Everything else runs on the server's threads.
 
 use crate::blobs::transfer;
-use crate::forwarding::{self, mixed};
+use crate::compat;
+use crate::forwarding;
 use crate::member::coordinator::Coordinator;
 use crate::member::{copy, features};
 use crate::membership::{clock, discovery, fencing, join, own_address, removal, replacement, split_brain};
@@ -110,7 +111,7 @@ async fn serve(
             Purpose::Copy => copy::receive_snapshot(&coordinator, stream).await,
             Purpose::Client => forwarding::serve(&coordinator, stream, member).await,
             Purpose::FramedClient => forwarding::serve_framed(&coordinator, stream, member).await,
-            Purpose::SharedClients => mixed::shared::serve(&coordinator, stream, member).await,
+            Purpose::SharedClients => compat::shared_clients::serve(&coordinator, stream, member).await,
             Purpose::Address => own_address::serve(&coordinator, stream).await,
             Purpose::BlobFiles => transfer::serve(&coordinator, stream).await,
             Purpose::Features => features::serve(&coordinator.node, stream).await,

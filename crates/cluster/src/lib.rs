@@ -19,12 +19,14 @@
 //! | `replicas` | keeps the keys of shard 0 on `shard-copies` voters |
 //! | [`mod@blobs`] | replicates and places blob files |
 //! | `forwarding` | forwards clients to the leader, and their commands about a node back |
+//! | `compat` | what only clusters use that are not upgraded |
 //! | [`member`] | the state that all tasks share; snapshots; the catalog; which members are alive |
 //!
 //! Deliberately not here: elections and commits (`replication`, `node::cluster`), and the transport (`net`).
 
 mod admin;
 pub mod blobs;
+mod compat;
 mod dispatch;
 mod forwarding;
 pub mod member;

@@ -10,6 +10,7 @@ use std::path::Path;
 /// The `src` folder of each crate that has a folder `compat`, and the files that may import it.
 #[rustfmt::skip]
 const IMPORTERS: &[(&str, &[&str])] = &[
+    ("crates/cluster/src", &["admin/upgrade.rs", "dispatch.rs", "forwarding/mod.rs"]),
 ];
 
 /// The forbidden imports and the needless entries of the list, as text.

@@ -8,7 +8,7 @@ use std::path::Path;
 const LAYERS: &[(&str, &[&str])] = &[
     ("crates/cluster/src", &[
         "lib", "start", "dispatch", "node_hooks", "admin", "verify", "membership", "shards", "replicas", "blobs",
-        "forwarding", "member",
+        "forwarding", "compat", "member",
     ]),
     ("crates/engine/src", &[
         "lib", "handlers", "run", "scripts", "runner", "acl", "context", "script_cache", "messages", "catalog",

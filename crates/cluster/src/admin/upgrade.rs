@@ -5,7 +5,7 @@
 //! Invariant: a feature is enabled only if every member, voting or not, has accepted it. The driver refuses the commit if a
 //! node has joined meanwhile, and `join` refuses later nodes that lack the feature.
 
-use crate::member::catalog::{self, FirstCatalogError};
+use crate::compat::first_catalog::{self, FirstCatalogError};
 use crate::member::copy::{self, MembersError};
 use crate::member::features::{Refusal, Step, accept, ask_others};
 use base::DbId;
@@ -118,7 +118,7 @@ pub(crate) async fn upgrade(
     if features != Features::NONE {
         let mut users = None;
         if features.has(Features::CATALOG) {
-            users = Some(catalog::initial_rows(server, cluster, from).await.map_err(UpgradeError::FirstCatalog)?);
+            users = Some(first_catalog::initial_rows(server, cluster, from).await.map_err(UpgradeError::FirstCatalog)?);
         }
         accept(node, features).map_err(|reason| UpgradeError::NotAccepted(cluster.me(), reason))?;
         ask(Step::Accept).await?;
@@ -129,12 +129,12 @@ pub(crate) async fn upgrade(
             kept.map_err(|_| UpgradeError::BlobCopies)?;
         }
         if let Some(users) = &users {
-            catalog::store_initial_rows(server, users).await.map_err(UpgradeError::FirstCatalog)?;
+            first_catalog::store_initial_rows(server, users).await.map_err(UpgradeError::FirstCatalog)?;
         }
         let enable = Change::Enable { features: features.bits(), next_id: members.next_id() };
         copy::change_members(node, enable).await.map_err(UpgradeError::Members)?;
         if users.is_some() {
-            catalog::activate(server).await.map_err(UpgradeError::Activation)?;
+            first_catalog::activate(server).await.map_err(UpgradeError::Activation)?;
         }
     }
     Ok(Changed::Done)

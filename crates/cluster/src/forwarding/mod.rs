@@ -17,17 +17,16 @@
 //! | `relay.rs` | the first node's end of a link |
 //! | `unframed.rs` | forwarding without frames |
 //! | `stop.rs` | ends the forwarded connections of a stopping node |
-//! | `mixed/` | what only a cluster without the feature `failover` uses |
 //!
 //! The frames are in `net::link`, the leader's end in `net::forwarded`, and a client's state in `service::forwarding`.
 //!
 //! Invariant: with frames, a client's bytes pass through at most two nodes. Without, it is forwarded at most [`HOPS_MAX`] times.
 
-pub(crate) mod mixed;
 mod relay;
 pub(crate) mod stop;
 pub(crate) mod unframed;
 
+use crate::compat;
 use crate::member::coordinator::{Coordinator, dial_member};
 use crate::member::forwarded::{Upstream, monitor_source, serve_client};
 use clients::Client;
@@ -208,14 +207,14 @@ impl Opening<'_> {
         if self.has_frames
             && self.protocol == ClientProtocol::Resp
             && !self.server.has_failover()
-            && let Some(channel) = mixed::shared::open(self.server, cluster, leader, credentials).await?
+            && let Some(channel) = compat::shared_clients::open(self.server, cluster, leader, credentials).await?
         {
             return self.send_on(channel).await;
         }
         let purpose = if self.has_frames { Purpose::FramedClient } else { Purpose::Client };
         let mut upstream = self.send_on(dial_member(cluster, leader, credentials, purpose).await?).await?;
         if self.protocol == ClientProtocol::Amqp {
-            mixed::amqp::skip_start(&mut upstream).await?;
+            compat::amqp::skip_start(&mut upstream).await?;
         }
         Ok(upstream)
     }
