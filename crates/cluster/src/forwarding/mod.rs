@@ -14,7 +14,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `relay.rs` | the first node's end of a link |
+//! | `framed.rs` | forwarding in frames: the first node's end of a link |
 //! | `unframed.rs` | forwarding without frames |
 //! | `stop.rs` | ends the forwarded connections of a stopping node |
 //!
@@ -22,7 +22,7 @@
 //!
 //! Invariant: with frames, a client's bytes pass through at most two nodes. Without, it is forwarded at most [`HOPS_MAX`] times.
 
-mod relay;
+mod framed;
 pub(crate) mod stop;
 pub(crate) mod unframed;
 
@@ -121,10 +121,10 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
     client.set_forwarded(true);
     let recall = await_recall(cluster, leader, protocol);
     if !has_frames {
-        unframed::relay(recall, socket, upstream, protocol).await;
+        unframed::forward(recall, socket, upstream, protocol).await;
         return ForwardResult::Served;
     }
-    let Ok(Some(mut state)) = relay::relay(recall, executor, socket, upstream, reads_ahead).await else {
+    let Ok(Some(mut state)) = framed::forward(recall, executor, socket, upstream, reads_ahead).await else {
         return ForwardResult::Served;
     };
     client.set_forwarded(false);

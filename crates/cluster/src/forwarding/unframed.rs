@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Copies bytes in both directions, until the client or the leader disconnects. `replaced` is ready when another node leads.
-pub(crate) async fn relay(
+pub(crate) async fn forward(
     replaced: impl Future<Output = ()>,
     socket: &mut Socket,
     upstream: Stream,

@@ -65,7 +65,7 @@ pub async fn forward_to_shard(
         {
             drop((state, input));
             client.set_forwarded(true);
-            unframed::relay(await_recall(&server, shard, node, protocol), &mut socket, upstream, protocol).await;
+            unframed::forward(await_recall(&server, shard, node, protocol), &mut socket, upstream, protocol).await;
             socket.close().await;
             return Ok(());
         }

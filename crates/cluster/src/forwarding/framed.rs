@@ -27,7 +27,7 @@ enum Sending {
     Nothing,
 }
 
-struct Relay {
+struct LinkEnd {
     link: Link,
     sending: Sending,
     /// Bytes of requests that the leader has not credited yet.
@@ -42,7 +42,7 @@ struct Relay {
 
 /// Lets the leader serve a client until `recall` is ready. Returns the client's state if the connection is handed back, and `None` if it has ended.
 /// With `reads_ahead`, it also receives requests while the client accepts no replies.
-pub(super) async fn relay(
+pub(super) async fn forward(
     recall: impl Future<Output = ()>,
     executor: &mut Executor,
     socket: &mut Socket,
@@ -53,7 +53,7 @@ pub(super) async fn relay(
     link.charge_to(socket.client.memory().reservation());
     // Any reply may be that of a write.
     let _protected = socket.client.memory().protected();
-    let mut relay = Relay {
+    let mut end = LinkEnd {
         link,
         sending,
         in_flight_bytes: 0,
@@ -65,22 +65,22 @@ pub(super) async fn relay(
     let mut recall = pin!(recall);
     let mut is_recalled = false;
     loop {
-        let frames_before = relay.frames_count;
+        let frames_before = end.frames_count;
         let ahead_bytes_max = if reads_ahead { executor.read_ahead_bytes_max() } else { 0 };
         let kind = tokio::select! {
             biased;
-            kind = poll_fn(|ctx| relay.poll(socket, ctx, ahead_bytes_max)) => kind?,
+            kind = poll_fn(|ctx| end.poll(socket, ctx, ahead_bytes_max)) => kind?,
             () = &mut recall, if !is_recalled => {
                 is_recalled = true;
-                if relay.sending != Sending::Nothing {
-                    relay.link.queue(Kind::Recall, &[]);
+                if end.sending != Sending::Nothing {
+                    end.link.queue(Kind::Recall, &[]);
                 }
                 continue;
             }
             // The former leader may have crashed, and many clients would wait for it forever.
             () = async { sleep(SILENCE_MAX).await }, if is_recalled => {
                 // While the client is slow to read, the link is not read either.
-                if relay.frames_count == frames_before && !relay.is_writing {
+                if end.frames_count == frames_before && !end.is_writing {
                     return Ok(None);
                 }
                 continue;
@@ -88,31 +88,31 @@ pub(super) async fn relay(
         };
         match kind {
             Some(Kind::State) => {
-                ForwardedClient::from_payload(relay.link.payload()).await?.apply_modes(&mut executor.session);
+                ForwardedClient::from_payload(end.link.payload()).await?.apply_modes(&mut executor.session);
                 executor.update_registry();
             }
             Some(Kind::Call) => {
-                let answer = executor.answer_call(Call::decode(relay.link.payload()).await?).await?;
-                relay.link.queue(Kind::Answer, &Answer::encode(answer.as_ref()));
+                let answer = executor.answer_call(Call::decode(end.link.payload()).await?).await?;
+                end.link.queue(Kind::Answer, &Answer::encode(answer.as_ref()));
             }
             Some(Kind::Stop) => {
-                relay.link.queue(Kind::Stopped, &[]);
-                relay.sending = Sending::Nothing;
+                end.link.queue(Kind::Stopped, &[]);
+                end.sending = Sending::Nothing;
             }
             Some(Kind::HandBack) => {
-                executor.bounces_count = if relay.has_replied { 0 } else { executor.bounces_count + 1 };
-                return Ok(Some(ForwardedClient::from_payload(relay.link.payload()).await?));
+                executor.bounces_count = if end.has_replied { 0 } else { executor.bounces_count + 1 };
+                return Ok(Some(ForwardedClient::from_payload(end.link.payload()).await?));
             }
             Some(_) => return Err(invalid().into()),
             None => {
-                drop(relay);
+                drop(end);
                 return socket.linger().await.map(|()| None);
             }
         }
     }
 }
 
-impl Relay {
+impl LinkEnd {
     /// Copies bytes in both directions. Returns when a frame for the first node itself has arrived, or `None` when the leader has
     /// closed the link.
     fn poll(
