@@ -86,6 +86,7 @@ pub(super) async fn forward(
                 continue;
             }
         };
+        assert!(!end.is_writing, "a frame is handled only after the replies before it are written");
         match kind {
             Some(Kind::State) => {
                 ForwardedClient::from_payload(end.link.payload()).await?.apply_modes(&mut executor.session);

@@ -98,7 +98,12 @@ impl ShardManager {
         {
             ticket = Some(self.issue_ticket(&coordinator, &callee, call.shard).await.ok_or(Failure::NotSent)?);
         }
-        match (self.send(&coordinator, &callee, call, &mut ticket, cancel).await, ticket) {
+        let issued = ticket;
+        let answer = self.send(&coordinator, &callee, call, &mut ticket, cancel).await;
+        // Otherwise the leader would look for the receipts of another call, and this one could run twice.
+        let identity = |ticket: Ticket| (ticket.call, ticket.horizon.term, ticket.horizon.fence);
+        assert!(ticket.map(identity) == issued.map(identity), "a renewal changes only the index of a ticket");
+        match (answer, ticket) {
             (Ok(Answer { outcome: Outcome::Unknown, .. }) | Err(Lost::Interrupted), Some(ticket)) => {
                 let resolved = Box::pin(timeout(LEADER_WAIT_MAX, self.resolve(call, ticket))).await;
                 resolved.ok().flatten().ok_or(Failure::Unknown)
@@ -116,11 +121,15 @@ impl ShardManager {
         ticket: &mut Option<Ticket>,
         mut cancel: BoxFuture<'_, ()>,
     ) -> Result<Answer, Lost> {
+        if ticket.is_some() {
+            assert!(call.leaves_receipts, "a call with a ticket leaves receipts");
+        }
         if !call.may_block && cancel.as_mut().now_or_never().is_some() {
             return Err(Lost::NotSent);
         }
         let node = match callee {
             Callee::Local(server) => {
+                assert!(server.shard() == call.shard, "a call runs in a replica of its own shard");
                 let ran = pin!(run(server, call, *ticket, cancel));
                 let me = coordinator.cluster().me().0;
                 return self.renewing((me, callee), call.shard, ticket, ran).await.ok_or(Lost::NotSent);

@@ -41,6 +41,10 @@ impl Horizons {
         self.known.lock().insert(shard, (horizon, node, Instant::now()));
     }
 
+    fn has_issued(&self, call: CallId) -> bool {
+        self.run.get() == Some(&call.run) && (1..=self.call_count.load(Ordering::Relaxed)).contains(&call.number)
+    }
+
     /// Takes the horizon from the answer to a call with a ticket. Returns where the rest begins.
     pub(super) fn take_from(&self, shard: u32, node: NodeId, answer: &[u8]) -> Result<usize, Lost> {
         let mut reader = Reader::new(answer);
@@ -124,6 +128,9 @@ impl ShardManager {
 
     /// Asks until a leader answers, and returns that node, too. `None` if the outcome stays unknown.
     pub(super) async fn resolve(&self, call: &Call, ticket: Ticket) -> Option<(NodeId, Answer)> {
+        // Without receipts, the leader would answer that the call has written nothing.
+        assert!(call.leaves_receipts, "only a call that leaves receipts can be resolved");
+        assert!(self.horizons.has_issued(ticket.call), "a node resolves only its own calls");
         let question = if call.step.is_some() { Question::ResolveStep(ticket) } else { Question::Resolve(ticket) };
         while call.shard == 0 || !self.is_down(call.shard) {
             if let Some(node) = self.leader_of(call.shard)
