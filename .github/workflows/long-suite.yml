@@ -1,4 +1,5 @@
-# Runs the long suite each night, and on request. docs/testing.md describes it.
+# Runs the long suite each night, and on request. It also checks the documentation, the fuzz targets and the server alone.
+# docs/testing.md describes it.
 #
 # This workflow has never run. A test checks it with actionlint.
 

@@ -47,6 +47,13 @@ const AREAS: &[Area] = &[
     Area { name: "tooling", crates: &["bench", "xtask"], folders: &["harness"] },
 ];
 
+impl Area {
+    /// Whether its long suite also compiles the server alone, the fuzz targets and the documentation.
+    pub fn has_other_builds(&self) -> bool {
+        self.crates.contains(&"xtask")
+    }
+}
+
 /// The package that selects the features.
 pub const FEATURES: &str = "--package=larder";
 

@@ -1,7 +1,7 @@
 //! The checks that run no test.
 
 use crate::failed::Failed;
-use crate::step::{Failure, cargo, step};
+use crate::step::{Failure, all, cargo, step};
 use crate::{ALL, WITHOUT, javascript, python, tidy};
 
 /// Runs the checks that compile nothing, and so fail within seconds.
@@ -12,17 +12,27 @@ pub fn check_style() -> Result<(), Failure> {
     python::lint()
 }
 
-/// Runs the checks that need a compiler, or the dependencies.
+/// Runs Clippy, and checks the dependencies and the JavaScript.
 pub fn check_code() -> Result<(), Failure> {
     step("lints", &mut cargo(&["clippy", ALL, WITHOUT, "--all-targets", "--", "-D", "warnings"]))?;
-    // What is shipped is built alone: with no features but those that it asks for itself.
-    step("server alone", &mut cargo(&["check", "--package", "larder"]))?;
-    check_fuzz_targets()?;
-    let mut doc = cargo(&["doc", ALL, WITHOUT, "--no-deps", "--document-private-items"]);
-    step("documentation", doc.env("RUSTDOCFLAGS", "-D warnings"))?;
     // The advisories would need a database from elsewhere.
     step("dependencies", &mut cargo(&["deny", "check", "bans", "licenses", "sources"]))?;
     javascript::lint()
+}
+
+/// Runs the compiler passes that take minutes and rarely fail. A failed one does not prevent the others.
+pub fn check_other_builds() -> Result<(), Failure> {
+    all([check_server_alone(), check_fuzz_targets(), check_documentation()])
+}
+
+/// What is shipped is built alone: with no features but those that it asks for itself.
+fn check_server_alone() -> Result<(), Failure> {
+    step("server alone", &mut cargo(&["check", "--package", "larder"]))
+}
+
+fn check_documentation() -> Result<(), Failure> {
+    let mut doc = cargo(&["doc", ALL, WITHOUT, "--no-deps", "--document-private-items"]);
+    step("documentation", doc.env("RUSTDOCFLAGS", "-D warnings"))
 }
 
 /// Type-checks `fuzz/`, which is a workspace of its own, with the stable compiler.

@@ -34,9 +34,10 @@ usage: cargo xtask <chore>
   style   what the merge check runs before `test`: format, tidiness, and the lints and types of Python
   ci      what it runs after `test`: the other lints, a few seeds of the simulations, the checks of earlier releases,
           and the other tests under tests/ that are marked neither `long` nor `slow`
-  long    the long suite: the whole simulations, the timed tests, the tests of `bench`, and the tests marked `long`;
-          `long AREA` runs those of one area. It draws a seed, unless LARDER_SEED sets one
-  lint    `style`, and the part of `ci` that runs no test
+  long    the long suite: rustdoc, compile checks of the fuzz targets and of the server alone, the whole simulations, the
+          timed tests, the tests of `bench`, and the tests marked `long`; `long AREA` runs those of one area, and the
+          first three belong to `tooling`. It draws a seed, unless LARDER_SEED sets one
+  lint    `style`, and the parts of `ci` and `long` that run no test
   dist    builds a release with LTO and writes what people install to target/dist: an archive, a Debian package, a
           wheel, npm packages and their checksums; `dist PROGRAM` packs that program instead
   notices prints the licence texts of the libraries in the program, which `dist` puts into every package
@@ -55,7 +56,7 @@ fn main() -> ExitCode {
         "style" => lints::check_style(),
         "ci" => lints::check_code().and_then(|()| suites::quick()),
         "long" => suites::long(std::env::args().nth(2).as_deref()),
-        "lint" => lints::check_style().and_then(|()| lints::check_code()),
+        "lint" => lints::check_style().and_then(|()| lints::check_code()).and_then(|()| lints::check_other_builds()),
         "tidy" => lints::check_tidiness(),
         "cycles" => print_cycles(std::env::args().nth(2).as_deref()),
         "dist" => dist::dist(std::env::args_os().nth(2).map(Into::into)),

@@ -3,11 +3,11 @@
 //! Invariants: a test that [`test()`] and [`quick`] leave out runs in [`long`], unless it is marked `slow`. The steps run one after the
 //! other, so the compiler takes no CPU time from a test.
 
-use crate::areas::{self, FEATURES};
+use crate::areas::{self, Area, FEATURES};
 use crate::python::{self, Suite};
 use crate::run::Run;
 use crate::step::{Failure, all, cargo, step};
-use crate::{ALL, rust};
+use crate::{ALL, lints, rust};
 use std::process::Command;
 
 /// Parts of the names of the simulations and randomized tests that take longest.
@@ -142,7 +142,8 @@ pub fn quick() -> Result<(), Failure> {
 pub fn long(area: Option<&str>) -> Result<(), Failure> {
     let area = area.map(areas::find).transpose()?;
     let run = Run::with_new_seed()?;
-    let rust = long_rust_tests(&run, area.map(|area| area.crates));
+    let builds = if area.is_none_or(Area::has_other_builds) { lints::check_other_builds() } else { Ok(()) };
+    let rust = all([builds, long_rust_tests(&run, area.map(|area| area.crates))]);
     match area.map(|area| area.folders) {
         Some([]) => rust,
         folders => all([rust, python_tests(&run, Suite::Long, folders.unwrap_or_default())]),
