@@ -225,7 +225,8 @@ def test_a_message_that_is_arriving_is_confirmed_before_the_close(stop):
     assert stop.node.call("QLEN", "queue") == 2
 
 
-def test_a_publisher_without_confirms_loses_nothing_before_it_sees_the_close(stop):
+def stop_during_a_publish(stop):
+    """Begins the stop while a message is arriving. Returns the connection, the message, and its unsent part."""
     wire = amqp.Wire(stop.node.amqp_port, host=stop.node.host)
     wire.declare("queue")
     message = amqp.message("queue", b"x")
@@ -233,19 +234,19 @@ def test_a_publisher_without_confirms_loses_nothing_before_it_sees_the_close(sto
     wire.socket.sendall(message[:3])
     stop.begin()
     assert close_code(wire) == 320
-    wire.socket.sendall(message[3:] + message + amqp.method(0, amqp.CLOSE_OK))
+    return wire, message, message[3:]
+
+
+def test_a_publisher_without_confirms_loses_nothing_before_it_sees_the_close(stop):
+    wire, message, rest = stop_during_a_publish(stop)
+    wire.socket.sendall(rest + message + amqp.method(0, amqp.CLOSE_OK))
     stop.finish()
     assert stop.node.call("QLEN", "queue") == 2
 
 
 def test_a_publisher_without_confirms_may_be_held_up_before_its_next_message(stop):
-    wire = amqp.Wire(stop.node.amqp_port, host=stop.node.host)
-    wire.declare("queue")
-    message = amqp.message("queue", b"x")
-    wire.socket.sendall(message[:3])
-    stop.begin()
-    assert close_code(wire) == 320
-    wire.socket.sendall(message[3:])
+    wire, message, rest = stop_during_a_publish(stop)
+    wire.socket.sendall(rest)
     # Longer than the quiet time of other clients.
     time.sleep(0.25)
     wire.socket.sendall(message + amqp.method(0, amqp.CLOSE_OK))
