@@ -139,7 +139,7 @@ pub(crate) async fn change(server: &Arc<Server>, change: ClusterChange) -> Resul
             tokio::time::timeout(REMOVAL_ACK_TIME_MAX, heard).await.map_err(|_| ChangeError::RemovalUnheard(gone))?;
         }
         ClusterChange::Shard(request) => {
-            crate::shards::requests::request(server, request).await.map_err(ChangeError::Goal)?
+            crate::shards::requests::request(server, request).await.map_err(ChangeError::Goal)?;
         }
         ClusterChange::HandOver(to) => {
             crate::shards::ShardManager::of(server).prepare_transfer(server.shard()).await;
