@@ -2,7 +2,7 @@
 
 README and the tour share one server, as they do for a new user. It is `larder dev`, and the only programs in their PATH
 are `larder` and `curl`. Every other page has its own server. The server is restarted between blocks, so the
-data must survive that. It is not killed, because it would then skip the versions and job IDs that the pages print.
+data must survive that. It is killed where a page says so.
 """
 
 import os
@@ -35,7 +35,8 @@ PAGES = (
 @pytest.mark.crash
 @pytest.mark.parametrize("pages", PAGES)
 def test_documented_sessions(start_server: StartServer, pages: str, tmp_path):
-    blocks = [block for page in pages.split() for block in BLOCK.findall((ROOT / page).read_text())]
+    text = "".join((ROOT / page).read_text() for page in pages.split())
+    blocks = list(BLOCK.finditer(text))
     (tmp_path / "larder").symlink_to(LARDER.resolve())
     (tmp_path / "curl").symlink_to(shutil.which("curl"))
     server: Server
@@ -46,13 +47,17 @@ def test_documented_sessions(start_server: StartServer, pages: str, tmp_path):
     usual = {"http": 8080, "hustmq-ha": 8081, "json": 8000, "s3": 9000, "amqp-http": 15672}
     ports = {f"localhost:{usual[name]}": f"localhost:{port}" for name, port in server.ports.items() if name in usual}
     ports |= {client: f"{client} --no-raw -p {server.port}" for client in ("redis-cli", "larder cli")}
-    for block in blocks:
+    for found, following in zip(blocks, [*blocks[1:], None], strict=False):
+        block = found[1]
         server.start()
         if block.startswith("$"):
             repeat_shell(block, ports, path)
         else:
             repeat_prompt(block, server.port)
-        assert server.stop() == 0
+        if following and "Now kill the server" in text[found.end() : following.start()]:
+            server.kill()
+        else:
+            assert server.stop() == 0
     assert blocks, "the page has no session to repeat"
 
 
