@@ -280,6 +280,11 @@ def test_bad_input_is_refused_or_listed(api):
     assert (report["imported"], len(report["skipped"])) == ({"vhosts": 1, "queues": 1}, 7)
 
 
+def test_a_file_that_is_not_json_is_refused_with_the_line(api):
+    refused = api.request("POST", "/api/definitions", b'{"vhosts": [],\n"queues": [}')
+    assert (refused.status, "line 2" in refused.json()["reason"]) == (400, True), refused
+
+
 def test_the_import_names_the_member_that_has_the_users(start_cluster):
     cluster = start_cluster(size=2, ports=["amqp-http"])
     with contextlib.closing(Http(cluster.follower().ports["amqp-http"])) as api:

@@ -306,7 +306,8 @@ impl Body {
     pub fn read(bytes: &[u8]) -> Result<Body, Refusal> {
         let bytes = config::text_file::without_mark(bytes);
         let bytes = if bytes.is_empty() { b"{}" } else { bytes };
-        Body::of(serde_json::from_slice(bytes).map_err(|_| Refusal::precondition_failed("the body is not JSON"))?)
+        let malformed = |error| Refusal::precondition_failed(format_args!("the body is not JSON: {error}"));
+        Body::of(serde_json::from_slice(bytes).map_err(malformed)?)
     }
 
     /// A body that is already parsed.
