@@ -33,7 +33,7 @@ impl ClientNode {
         self.is_silent.load(Ordering::SeqCst)
     }
 
-    /// Sets [`ClientNode::is_silent`], and returns whether that has changed. If the silence has ended, the caller must [`serve`]
+    /// Sets [`ClientNode::is_silent`], and returns whether that has changed. If the silence has ended, the caller must [`serve`](crate::waiting::serve)
     /// all queues.
     pub fn set_silent(&self, is_silent: bool) -> bool {
         self.is_silent.swap(is_silent, Ordering::SeqCst) != is_silent
@@ -133,7 +133,7 @@ impl Waiter {
         self.state.lock().retry_ms
     }
 
-    /// Its keys, in the form in which [`serve`] takes them.
+    /// Its keys, in the form in which [`serve`](crate::waiting::serve) takes them.
     pub fn ready_keys(&self, keyspace: &Keyspace) -> impl Iterator<Item = Ready> {
         self.keys.iter().map(|key| Ready { partition: keyspace.partition_of(key), db: self.db, key: key.clone() })
     }
