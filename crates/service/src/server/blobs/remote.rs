@@ -56,10 +56,10 @@ pub trait RemoteBlobs: Send + Sync {
     /// Prepares to read a file from other members.
     fn open(&self, id: BlobFileId) -> io::Result<Box<dyn RemoteFile>>;
 
-    /// Implements [`DirectReads::find_volume`](super::direct::DirectReads::find_volume).
+    /// Implements [`DirectReads::find_volume`](crate::blob_io::direct::DirectReads::find_volume).
     fn find_volume<'f>(&'f self, api: VolumeApi, blob: &'f BlobInfo) -> BoxFuture<'f, Option<MemberVolume>>;
 
-    /// Implements [`DirectReads::open`](super::direct::DirectReads::open).
+    /// Implements [`DirectReads::open`](crate::blob_io::direct::DirectReads::open).
     fn open_as<'f>(
         &'f self,
         address: &'f str,
