@@ -12,8 +12,9 @@ import pytest
 
 pytest.register_assert_rewrite("tests.harness")
 
-from tests.harness import ROOT, Cluster, Server, StartCluster, StartServer, failures, skips
+from tests.harness import ROOT, Cluster, Server, StartCluster, StartServer, failures, free_port, skips
 from tests.harness.network import in_namespace, namespace_prefix
+from tests.harness.rabbitmq import LOW_CPU, RECENT, RabbitMq
 from tests.harness.seed import SEED
 from tests.harness.server import DENY_WRITES
 
@@ -132,3 +133,13 @@ def start_cluster(request: pytest.FixtureRequest) -> Iterator[StartCluster]:
 def cluster(start_cluster: StartCluster) -> Cluster:
     """A running cluster of three nodes, as `start_cluster` gives it."""
     return start_cluster()
+
+
+@pytest.fixture(scope="module")
+def rabbitmq() -> Iterator[RabbitMq]:
+    """A running RabbitMQ 4 with the management API, for the tests of one file."""
+    if not RECENT:
+        pytest.skip("LARDER_TEST_RABBITMQ is not set")
+    server = RabbitMq(erlang_flags=LOW_CPU, program=RECENT, http_port=free_port())
+    yield server
+    server.stop()

@@ -11,23 +11,18 @@ import pytest
 from tests.amqp.support import QUORUM, count, drain, get, manage, receive_until
 from tests.harness import Server, wait_until
 from tests.harness.broker import open_channel
-from tests.harness.rabbitmq import LOW_CPU, RECENT, RabbitMq
 
 UNLIMITED = {"x-delivery-limit": -1}
 
 
 @pytest.fixture(scope="module", params=["larder", pytest.param("rabbitmq", marks=pytest.mark.long)])
 def port(request):
-    if request.param == "larder":
-        with Server("--amqp-rabbitmq-version 4", amqp=True) as server:
-            server.start()
-            yield server.amqp_port
+    if request.param == "rabbitmq":
+        yield request.getfixturevalue("rabbitmq").port
         return
-    if not RECENT:
-        pytest.skip("LARDER_TEST_RABBITMQ is not set")
-    server = RabbitMq(erlang_flags=LOW_CPU, program=RECENT)
-    yield server.port
-    server.stop()
+    with Server("--amqp-rabbitmq-version 4", amqp=True) as server:
+        server.start()
+        yield server.amqp_port
 
 
 @pytest.fixture

@@ -1,18 +1,16 @@
 """A move from RabbitMQ 4: the commands of docs/recipes/shovel.md, and the statistics that monitoring reads from both brokers."""
 
 import contextlib
-import socket
 from types import SimpleNamespace
 
 import pika
 import pytest
 
 from tests.amqp.support import QUORUM, consume, count, manage, receive_until
-from tests.harness import free_port, wait_until
+from tests.harness import wait_until
 from tests.harness.broker import Broker, open_channel
 from tests.harness.examples import code_blocks
 from tests.harness.programs import run_program
-from tests.harness.rabbitmq import LOW_CPU, RECENT, RabbitMq
 
 pytestmark = pytest.mark.long
 
@@ -23,16 +21,10 @@ SHOP = "shop:shop-secret"
 
 
 @pytest.fixture(scope="module")
-def rabbitmq():
-    if not RECENT:
-        pytest.skip("LARDER_TEST_RABBITMQ is not set")
-    port = free_port()
-    server = RabbitMq(erlang_flags=LOW_CPU, program=RECENT, http_port=port)
-    try:
-        wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close() or True, "it serves HTTP", ignore=OSError)
-        yield SimpleNamespace(host="127.0.0.1", amqp_port=server.port, ports={"amqp-http": port}, env=server.environment)
-    finally:
-        server.stop()
+def rabbitmq(rabbitmq):
+    """RabbitMQ, with the attributes by which the helpers reach a server of Larder."""
+    ports = {"amqp-http": rabbitmq.http_port}
+    return SimpleNamespace(host="127.0.0.1", amqp_port=rabbitmq.port, ports=ports, env=rabbitmq.environment)
 
 
 def message(number):

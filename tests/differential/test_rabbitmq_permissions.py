@@ -15,10 +15,9 @@ import pytest
 from pika import frame
 from pika.spec import Basic, BasicProperties, Channel, Confirm, Connection, Exchange, Queue, Tx
 
-from tests.harness import Http, Server, free_port, wait_until
+from tests.harness import Http, Server, wait_until
 from tests.harness.amqp import HEADER
 from tests.harness.broker import basic
-from tests.harness.rabbitmq import LOW_CPU, RECENT, RabbitMq
 from tests.permissions import table_amqp
 from tests.permissions.table_amqp import REPLY_TO, encode, read_until
 
@@ -328,17 +327,9 @@ class Target:
 
 
 @pytest.fixture(scope="module")
-def rabbitmq():
-    if not RECENT:
-        pytest.skip("LARDER_TEST_RABBITMQ is not set")
-    port = free_port()
-    server = RabbitMq(erlang_flags=LOW_CPU, program=RECENT, http_port=port)
-    try:
-        wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close() or True, "it serves HTTP", ignore=OSError)
-        with contextlib.closing(Target(server.port, port)) as target:
-            yield target
-    finally:
-        server.stop()
+def rabbitmq(rabbitmq):
+    with contextlib.closing(Target(rabbitmq.port, rabbitmq.http_port)) as target:
+        yield target
 
 
 @pytest.fixture(scope="module")

@@ -6,6 +6,7 @@ import pathlib
 import resource
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
 from typing import Any
@@ -57,6 +58,7 @@ class RabbitMq:
         With `http_port`, it serves the management API there.
         """
         self.port, names_port = port or free_port(), free_port()
+        self.http_port = http_port
         self.home = pathlib.Path(tempfile.mkdtemp(prefix="larder-test-rabbitmq-"))
         (self.home / "empty").touch()
         (self.home / "plugins").write_text("[rabbitmq_management].\n" if http_port else "[].\n")
@@ -107,6 +109,8 @@ class RabbitMq:
             return Wire(self.port)
 
         wait_until(connect, "RabbitMQ starts", timeout=300, ignore=OSError).close()
+        if self.http_port:
+            wait_until(lambda: socket.create_connection(("127.0.0.1", self.http_port)), "it serves HTTP", ignore=OSError).close()
 
     def stop(self) -> None:
         """Ends its session and removes its files."""
