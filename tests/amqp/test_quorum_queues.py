@@ -8,7 +8,7 @@ import uuid
 import pika
 import pytest
 
-from tests.amqp.support import QUORUM, count, drain, get, manage, receive_until
+from tests.amqp.support import DLK, DLX, QUORUM, count, drain, get, manage, receive_until
 from tests.harness import Server, wait_until
 from tests.harness.broker import open_channel
 
@@ -66,6 +66,18 @@ def test_a_poison_message_is_dead_lettered_at_the_limit(peer, arguments, deliver
     assert consume_until_good(peer, queue) == [b"bad"] * delivery_count + [b"good"]
     _, properties, body = get(peer, dead)
     assert (body, properties.headers["x-first-death-reason"]) == (b"bad", "delivery_limit")
+
+
+def test_a_dead_letter_names_its_first_and_its_last_death(peer):
+    dead = fill(peer, [])
+    retry = fill(peer, [], {DLX: "", DLK: dead})
+    queue = fill(peer, [b"bad"], {DLX: "amq.direct", DLK: retry, "x-delivery-limit": 0})
+    peer.queue_bind(retry, "amq.direct", retry)
+    peer.basic_nack(get(peer, queue)[0].delivery_tag)
+    peer.basic_nack(get(peer, retry)[0].delivery_tag, requeue=False)
+    headers = get(peer, dead)[1].headers
+    deaths = [[headers[f"x-{which}-death-{what}"] for what in ("exchange", "queue", "reason")] for which in ("first", "last")]
+    assert deaths == [["", queue, "delivery_limit"], ["amq.direct", retry, "rejected"]]
 
 
 def test_without_a_limit_a_requeued_message_goes_to_the_back(peer):

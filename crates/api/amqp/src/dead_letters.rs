@@ -340,6 +340,9 @@ impl<'u> DeadLetterRouter<'u> {
         let old = Properties::decode(message.envelope.properties).unwrap_or_default();
         let now_ms = self.broker.server.now().0;
         let mut headers = headers_of(&old, message, self.queue, reason, now_ms.max(0) as u64 / 1000);
+        if RabbitmqVersion::of(&self.broker.server).names_last_death() {
+            headers = with_last_death(&headers, message.envelope.exchange, self.queue, reason);
+        }
         if self.policy.dead_letter_key.is_some() {
             headers = without_cc(&headers);
         }
@@ -451,6 +454,25 @@ fn without_cc(headers: &[u8]) -> Vec<u8> {
         }
     }
     kept
+}
+
+/// Sets the headers `x-last-death-*`.
+fn with_last_death(old: &[u8], exchange: &[u8], queue: &[u8], reason: Reason) -> Vec<u8> {
+    let last = [
+        (&b"x-last-death-exchange"[..], exchange),
+        (b"x-last-death-queue", queue),
+        (b"x-last-death-reason", reason.name()),
+    ];
+    let mut headers = Vec::new();
+    for (name, value) in Table::of(old).unwrap_or_default().iter() {
+        if last.iter().all(|(replaced, _)| *replaced != name) {
+            put_entry(&mut headers, name, &value);
+        }
+    }
+    for (name, text) in last {
+        put_entry(&mut headers, name, &FieldValue::Text(text));
+    }
+    headers
 }
 
 /// The headers of a message that is dead-lettered at `now`, in seconds since 1970.

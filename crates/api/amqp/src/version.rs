@@ -1,5 +1,5 @@
 //! What depends on `amqp-rabbitmq-version`: the delivery limit, the requeueing and the priorities of quorum queues,
-//! and which messages have a recorded size.
+//! which messages have a recorded size, and the headers of dead letters.
 //!
 //! The setting can change at any time, so a [`Policy`] has only what was declared, and each use asks here.
 //!
@@ -49,6 +49,11 @@ impl RabbitmqVersion {
 
     /// Whether every queue records the sizes of its messages. Then a `max-length-bytes` that is set later counts them, too.
     pub fn records_sizes(self) -> bool {
+        self == RabbitmqVersion::Four
+    }
+
+    /// Whether a dead letter has the headers `x-last-death-*`.
+    pub fn names_last_death(self) -> bool {
         self == RabbitmqVersion::Four
     }
 
