@@ -2,13 +2,14 @@
 
 import contextlib
 import functools
+import time
 
 import pytest
 from pika import BasicProperties
 from pika.exceptions import AMQPConnectionError, ChannelClosedByBroker, NackError
 
 from tests.amqp.support import DLK, DLX, consume, count, drain, get, receive_until
-from tests.harness import Http, run_larder, wait_until
+from tests.harness import Http, amqp, run_larder, wait_until
 from tests.harness.broker import Broker, basic, open_channel
 from tests.harness.features import clear_features, upgrade
 
@@ -330,3 +331,12 @@ def test_a_request_without_credentials_does_not_inherit_a_login(start_server):
     with contextlib.closing(Http(broker.ports["amqp-http"])) as http:
         assert http.request("GET", "/api/vhosts", authorization=basic("guest:secret")).status == 200
         assert http.request("GET", "/api/vhosts").status == 401
+
+
+def test_a_deletion_waits_for_the_connections_of_its_virtual_host(broker, api):
+    assert api.request("PUT", "/api/vhosts/brief", {}).status == 201
+    with contextlib.closing(amqp.Wire(broker.amqp_port, vhost="brief")) as wire:
+        begun = time.monotonic()
+        assert api.request("DELETE", "/api/vhosts/brief").status == 204
+        assert 0.25 <= time.monotonic() - begun, "this client does not answer connection.close"
+        assert b"vhost 'brief' was deleted" in wire.wait(amqp.CLOSE)

@@ -69,6 +69,7 @@ class Wire:
         heartbeat_s: int = 0,
         *,
         login: str = "guest:guest",
+        vhost: str = "/",
     ) -> None:
         """Logs in. `properties` are the encoded entries of the client properties."""
         self.socket = socket.create_connection((host, port), timeout_s)
@@ -80,7 +81,7 @@ class Wire:
         tune = self.wait(TUNE)
         # What the server proposes, by default without heartbeats.
         tuned = tune[:6] + struct.pack(">H", heartbeat_s)
-        self.socket.sendall(method(0, TUNE_OK, tuned) + method(0, OPEN, short("/") + bytes(2)))
+        self.socket.sendall(method(0, TUNE_OK, tuned) + method(0, OPEN, short(vhost) + bytes(2)))
         self.wait(OPEN_OK)
         self.call(CHANNEL_OPEN, short(""), CHANNEL_OPEN_OK)
 

@@ -25,12 +25,16 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 use values::queue::parse_id;
 
 /// Maximum number of named virtual hosts.
 const VHOSTS_MAX: usize = 10_000;
 /// Longest name: `connection.open` has one byte for its length.
 const NAME_BYTES_MAX: usize = 255;
+/// How long a deletion waits for the connections of its virtual host to end. Some clients never answer connection.close.
+const CLOSE_WAIT_MAX: Duration = Duration::from_millis(250);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What an operator has noted about a named virtual host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -278,7 +282,7 @@ impl Broker {
             let text = format!("vhost '{}' is a database, and cannot be deleted", vhost.name);
             return Err(Refusal::precondition_failed(text).into());
         }
-        let _one_at_a_time = self.registry_lock.lock().await;
+        let one_at_a_time = self.registry_lock.lock().await;
         let mut changes = changes::begin(self, vhost).await;
         if vhost.is_deleted() {
             return Ok(changes.token());
@@ -287,10 +291,21 @@ impl Broker {
         changes.set_quorum_by_default(false).await?;
         changes.remove_vhost().await?;
         self.registry.write().remove(vhost);
-        for info in self.connections.lock().values().filter(|info| info.vhost == vhost.name) {
+        let mut closing = Vec::new();
+        for (client, info) in self.connections.lock().iter().filter(|(_, info)| info.vhost == vhost.name) {
             info.mailbox.interrupt();
+            closing.push(*client);
         }
-        Ok(changes.token())
+        let token = changes.token();
+        drop((changes, one_at_a_time));
+        // As with RabbitMQ, a client that deletes its own virtual host must find its connection closed afterwards.
+        let begun = Instant::now();
+        while !closing.is_empty() && begun.elapsed() < CLOSE_WAIT_MAX {
+            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+            let connections = self.connections.lock();
+            closing.retain(|client| connections.contains_key(client));
+        }
+        Ok(token)
     }
 
     /// Deletes the queues, exchanges, bindings and policies of a virtual host. Its connections stay open.
