@@ -18,16 +18,18 @@ const COPY_COUNT: usize = 3;
 
 pub(super) fn leases(call: &mut Call<'_>) -> Result<Flow, Error> {
     let key = call.arg(2);
+    if 5 < call.arg_count() {
+        return Err(Error::Syntax);
+    }
+    let count_max = if call.arg_count() == 3 { u64::MAX } else { call.count_of(3, "count")? };
+    let after = job_numbers(call, key, 4)?.pop();
     let queue = match call.tx.queue(key) {
         Err(Stop::WrongType) => None,
         queue => queue?,
     };
-    // Leased jobs are usually the first ones, so the scan ends early.
-    let leased = queue.into_iter().flat_map(|queue| {
-        queue.jobs(None).filter(|job| matches!(job.state, JobState::Leased(_))).take(queue.leased_count())
-    });
+    let leased = queue.into_iter().flat_map(|queue| queue.leased(after));
     let (start, mut count) = (call.reply.mark(), 0);
-    for job in leased.filter(|job| job.state == JobState::Leased(None)) {
+    for job in leased.filter(|job| job.state == JobState::Leased(None)).take(count_max as usize) {
         count += 3;
         call.reply.bulk(&job.number.id(key));
         call.reply.integer(job.attempts() as i64);

@@ -415,6 +415,13 @@ impl Queue {
         })
     }
 
+    /// The leased jobs, the oldest first. With `after`, only those with a greater number.
+    pub fn leased(&self, after: Option<JobNumber>) -> impl Iterator<Item = Job<'_>> {
+        let records = self.records.range(JobNumber(after.map_or(0, |number| number.0.saturating_add(1)))..);
+        let leased = records.filter(|(_, record)| matches!(record.state, JobState::Leased(_)));
+        leased.take(self.leased_count).filter_map(|(number, _)| self.job(*number))
+    }
+
     /// The dead jobs, the oldest first.
     pub fn dead(&self) -> impl Iterator<Item = JobNumber> {
         let dead = self.records.iter().filter(|(_, record)| matches!(record.state, JobState::Dead(_)));

@@ -9,6 +9,8 @@
 //! A lease names its connection in the worker, and an exclusive queue in its row. The grace period ends early if a *roll call* of
 //! all members shows that the relay is gone.
 //!
+//! Leases are read in pages, because a new leader may have no memory for a copy of all of them.
+//!
 //! Invariant: only the task that has locked a connection's [`Holdings`] changes its leases.
 
 use crate::broker::{Broker, Vhost};
@@ -17,6 +19,7 @@ use crate::dead_letters::{self, IDS_MAX, RETRY, Reason};
 use crate::refusal::logged;
 use crate::topology::{Name, Queue};
 use crate::version::RabbitmqVersion;
+use budget::Promise;
 use parking_lot::Mutex;
 use service::executor::{CallError, Executor};
 use service::protocol::LeaderEpoch;
@@ -39,6 +42,10 @@ pub const RELAYED_ID: u64 = 1 << 63;
 const CONNECTION_MARK: &str = "\0amqp#";
 /// How often a request checks whether the owner or the consumers of its queue have returned.
 const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// About the memory that a session needs for each lease: the copy of its id and the delivery, without the id itself.
+const LEASE_BYTES: usize = 256;
+/// Copies of leases are measured from this size on.
+const UNMEASURED_BYTES_MAX: usize = 64 << 10;
 
 /// How often each leased message has been delivered, by its id.
 pub type Leases = BTreeMap<Vec<u8>, u64>;
@@ -152,17 +159,56 @@ pub fn worker_of(address: &str, id: u64) -> String {
     format!("{address}{CONNECTION_MARK}{id}")
 }
 
-/// The leases in a queue, by the relayed connection that has them.
-async fn list_leases(broker: &Broker, vhost: &Vhost, queue: &[u8]) -> Result<BTreeMap<Option<u64>, Leases>, CallError> {
-    let mut executor = Executor::maintenance(&broker.server, vhost.db).pinned();
-    let reply = executor.query(&[b"AMQP", b"LEASES", &vhost.key(queue)]).await?;
-    let mut leases = BTreeMap::<_, Leases>::new();
-    for [id, attempts, worker] in reply.elements().as_chunks::<3>().0 {
-        let parts = worker.as_bytes().and_then(|worker| str::from_utf8(worker).ok()?.rsplit_once(CONNECTION_MARK));
-        let own = leases.entry(parts.and_then(|(_, connection)| connection.parse().ok())).or_default();
-        own.insert(id.as_bytes().unwrap_or_default().to_vec(), attempts.integer() as u64);
+/// About the memory for copies of these leases.
+fn bytes_of(leases: &Leases) -> usize {
+    leases.keys().map(|id| LEASE_BYTES + 2 * id.len()).sum()
+}
+
+/// Whether the process has memory for `bytes` of copied leases.
+fn has_room(bytes: usize) -> bool {
+    bytes <= UNMEASURED_BYTES_MAX || Promise::ask(budget::UNMEASURED_BYTES_MAX + bytes).is_some()
+}
+
+/// Some leases of a queue, by the relayed connection that has them.
+type LeasePage = BTreeMap<Option<u64>, Leases>;
+
+/// Reads the leases of a queue in pages. The caller may end those that it has read.
+struct LeasePages<'p> {
+    broker: &'p Broker,
+    vhost: &'p Vhost,
+    queue: &'p [u8],
+    /// The last id of the previous page.
+    after: Option<Vec<u8>>,
+    is_done: bool,
+}
+
+impl<'p> LeasePages<'p> {
+    fn new(broker: &'p Broker, vhost: &'p Vhost, queue: &'p [u8]) -> Self {
+        LeasePages { broker, vhost, queue, after: None, is_done: false }
     }
-    Ok(leases)
+
+    async fn next(&mut self) -> Result<Option<LeasePage>, CallError> {
+        if self.is_done {
+            return Ok(None);
+        }
+        if self.after.is_some() {
+            tokio::task::yield_now().await;
+        }
+        let (key, count) = (self.vhost.key(self.queue), IDS_MAX.to_string());
+        let mut args = vec![&b"AMQP"[..], b"LEASES", &key, count.as_bytes()];
+        args.extend(self.after.as_deref());
+        let reply = Executor::maintenance(&self.broker.server, self.vhost.db).pinned().query(&args).await?;
+        let listed = reply.elements().as_chunks::<3>().0;
+        self.is_done = listed.len() < IDS_MAX;
+        self.after = listed.last().and_then(|[id, ..]| id.as_bytes()).map(<[u8]>::to_vec);
+        let mut page = LeasePage::new();
+        for [id, attempts, worker] in listed {
+            let parts = worker.as_bytes().and_then(|worker| str::from_utf8(worker).ok()?.rsplit_once(CONNECTION_MARK));
+            let own = page.entry(parts.and_then(|(_, connection)| connection.parse().ok())).or_default();
+            own.insert(id.as_bytes().unwrap_or_default().to_vec(), attempts.integer() as u64);
+        }
+        Ok(Some(page))
+    }
 }
 
 /// Requeues the messages of a connection that has ended, and dead-letters those that exceed the delivery limit.
@@ -195,6 +241,7 @@ pub async fn run_for_ids(broker: &Broker, vhost: &Vhost, command: &[&[u8]], ids:
 /// step of loading the topology.
 pub async fn load(broker: &Arc<Broker>, epoch: LeaderEpoch) -> Result<(), CallError> {
     let mut found = BTreeMap::<u64, Holdings>::new();
+    let mut known_bytes = 0;
     let vhosts = broker.vhosts();
     for vhost in &vhosts {
         let intact = || Holdings { vhost: Some(Arc::clone(vhost)), queues: BTreeMap::new(), is_intact: true };
@@ -204,14 +251,20 @@ pub async fn load(broker: &Arc<Broker>, epoch: LeaderEpoch) -> Result<(), CallEr
             if let Some(owner) = owner {
                 found.entry(owner).or_insert_with(intact);
             }
-            let listed = logged(list_leases(broker, vhost, &queue).await, "list unacknowledged messages")?;
-            for (holder, leases) in listed.unwrap_or_default() {
-                match holder {
-                    Some(id) => {
-                        _ = found.entry(id).or_insert_with(intact).queues.insert(Arc::clone(&queue), Some(leases));
-                    }
-                    None => {
-                        _ = logged(requeue(broker, vhost, &queue, leases).await, "requeue unacknowledged messages")?;
+            let mut pages = LeasePages::new(broker, vhost, &queue);
+            while let Some(Some(mut page)) = logged(pages.next().await, "list unacknowledged messages")? {
+                if let Some(leases) = page.remove(&None) {
+                    logged(requeue(broker, vhost, &queue, leases).await, "requeue unacknowledged messages")?;
+                }
+                // The copies save each session a search. They leave at least as much memory free as they take.
+                let page_bytes: usize = page.values().map(bytes_of).sum();
+                let keeps_page = !page.is_empty() && has_room(known_bytes + page_bytes);
+                known_bytes += if keeps_page { page_bytes } else { 0 };
+                for (id, leases) in page.into_iter().filter_map(|(id, leases)| Some((id?, leases))) {
+                    let queues = &mut found.entry(id).or_insert_with(intact).queues;
+                    match queues.entry(Arc::clone(&queue)).or_insert_with(|| Some(Leases::new())) {
+                        Some(known) if keeps_page => known.extend(leases),
+                        known => *known = None,
                     }
                 }
             }
@@ -312,8 +365,7 @@ async fn release(broker: &Arc<Broker>, id: u64, attempt: u64) -> Result<bool, Ca
     if let Some(vhost) = holdings.vhost.clone().filter(|vhost| !vhost.is_deleted() && broker.server.has_whole(vhost.db))
     {
         for (queue, known) in &mut holdings.queues {
-            let leases = take_leases(broker, &vhost, queue, id, known).await?;
-            requeue(broker, &vhost, queue, leases).await?;
+            requeue_all(broker, &vhost, queue, id, known.take()).await?;
         }
         let mut changes = changes::begin(broker, &vhost).await;
         let own = vhost.topology.lock().owned_by(id);
@@ -325,16 +377,58 @@ async fn release(broker: &Arc<Broker>, id: u64, attempt: u64) -> Result<bool, Ca
     Ok(true)
 }
 
-/// The leases of a connection in a queue. They are no longer `known` afterwards, because the caller changes them.
+/// Requeues the messages that a connection has in a queue, in batches.
+async fn requeue_all(
+    broker: &Arc<Broker>,
+    vhost: &Vhost,
+    queue: &Name,
+    id: u64,
+    known: Option<Leases>,
+) -> Result<(), CallError> {
+    if let Some(leases) = known {
+        let mut leases = leases.into_iter();
+        while leases.len() != 0 {
+            requeue(broker, vhost, queue, leases.by_ref().take(IDS_MAX).collect()).await?;
+        }
+        return Ok(());
+    }
+    let mut pages = LeasePages::new(broker, vhost, queue);
+    while let Some(mut page) = pages.next().await? {
+        if let Some(leases) = page.remove(&Some(id)) {
+            requeue(broker, vhost, queue, leases).await?;
+        }
+    }
+    broker.schedule(vhost, queue, Instant::now());
+    Ok(())
+}
+
+/// The leases of a connection, or `None` if the process has no memory to restore them. They are no longer known afterwards,
+/// because the caller changes them.
 pub async fn take_leases(
     broker: &Broker,
     vhost: &Vhost,
-    queue: &[u8],
     id: u64,
-    known: &mut Option<Leases>,
-) -> Result<Leases, CallError> {
-    match known.take() {
-        Some(leases) => Ok(leases),
-        None => Ok(list_leases(broker, vhost, queue).await?.remove(&Some(id)).unwrap_or_default()),
+    holdings: &mut Holdings,
+) -> Result<Option<Leases>, CallError> {
+    let (mut all, mut bytes) = (Leases::new(), 0);
+    let mut add = |leases: Leases| {
+        bytes += bytes_of(&leases);
+        all.extend(leases);
+        has_room(bytes)
+    };
+    for (queue, known) in &mut holdings.queues {
+        if let Some(leases) = known.take() {
+            if !add(leases) {
+                return Ok(None);
+            }
+            continue;
+        }
+        let mut pages = LeasePages::new(broker, vhost, queue);
+        while let Some(mut page) = pages.next().await? {
+            if page.remove(&Some(id)).is_some_and(|leases| !add(leases)) {
+                return Ok(None);
+            }
+        }
     }
+    Ok(Some(all))
 }

@@ -50,6 +50,8 @@ pub enum Loss {
     DirectReply,
     /// A consumer conflicts with one that has subscribed meanwhile.
     Exclusivity,
+    /// The leader has no memory for its deliveries.
+    Memory,
 }
 
 impl From<Loss> for MethodError {
@@ -61,6 +63,7 @@ impl From<Loss> for MethodError {
             Loss::Holdings => "its messages were requeued, or its queues deleted",
             Loss::DirectReply => "a direct reply may have been lost",
             Loss::Exclusivity => "a queue is in exclusive use",
+            Loss::Memory => "the leader has no memory for its unacknowledged messages",
         };
         Refusal::connection_forced(format_args!("the connection cannot continue after a failover: {reason}")).into()
     }
@@ -320,10 +323,7 @@ impl AmqpConnection {
     pub(super) async fn restore(&mut self, opening: &Opening, holdings: &mut Holdings) -> Result<(), MethodError> {
         let broker = Arc::clone(&self.broker);
         let vhost = self.vhost();
-        let mut leases = Leases::new();
-        for (queue, known) in &mut holdings.queues {
-            leases.extend(seats::take_leases(&broker, &vhost, queue, self.id, known).await?);
-        }
+        let mut leases = seats::take_leases(&broker, &vhost, self.id, holdings).await?.ok_or(Loss::Memory)?;
         let mut is_complete = true;
         let mut entries = Reader::new(&opening.entries);
         while !entries.is_empty() {
