@@ -263,7 +263,7 @@ impl Access {
     }
 
     fn grants_binding(&self, source: &[u8], binding: &Binding) -> bool {
-        self.is_granted(Permission::Write, resource_of(&binding.target).1)
+        self.is_granted(Permission::Write, binding.target.name())
             && self.is_granted(Permission::Read, source)
             && self.allows_topic(source, |topic| &topic.read, &[&binding.key])
     }

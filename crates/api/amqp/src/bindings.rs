@@ -17,6 +17,14 @@ pub enum Target {
     Exchange(Name),
 }
 
+impl Target {
+    /// The name of the queue or the exchange.
+    pub fn name(&self) -> &Name {
+        let (Target::Queue(name) | Target::Exchange(name)) = self;
+        name
+    }
+}
+
 /// A binding of an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Binding {

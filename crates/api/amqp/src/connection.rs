@@ -18,6 +18,7 @@ use crate::access::Access;
 use crate::broker::{Activity, Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::{Channel, Incoming};
+use crate::compat;
 use crate::failover::backlog::is_harmful_if_late;
 use crate::failover::link::{Farewell, Settings};
 use crate::failover::relay::Relay;
@@ -25,16 +26,15 @@ use crate::peer::{HANDSHAKE_TIMEOUT, Peer, linger};
 use crate::refusal::Refusal;
 use base::DbId;
 use budget::Reservation;
-use config::Port;
 use engine::acl::Account;
 use engine::credit::Allowance;
 use parking_lot::Mutex;
 use service::executor::{CallError, ErrorCode, Executor, root};
-use service::forwarding::{ForwardResult, forward, forward_to_shard};
+use service::forwarding::ForwardResult;
 use service::protocol::{Accepted, LeaderEpoch};
 use service::server::forwarded_client::ForwardedClient;
 use service::shards::databases::DepartureGuard;
-use service::socket::{CLIENT_MIN_RATE, End, Unsent};
+use service::socket::{End, Unsent};
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -273,39 +273,22 @@ impl AmqpConnection {
         Box::pin(Relay::new(server, *socket, login, settings, self.heartbeat, input).serve()).await;
     }
 
-    /// Forwards a client that has logged in here. The leader replays the handshake, and checks the login again.
+    /// Forwards a client that has logged in here.
     async fn hand_over(&mut self, input: &mut Vec<u8>) -> ForwardResult {
         if self.flush().await.is_err() {
             return ForwardResult::Served;
         }
-        if !input.starts_with(amqp::PROTOCOL_HEADER) {
-            input.splice(..0, amqp::PROTOCOL_HEADER.iter().copied());
-        }
         let Peer::Client(socket, _) = &mut self.peer else { return ForwardResult::Served };
-        let outcome = forward(&mut self.executor, socket, Port::Amqp, input).await;
-        // Otherwise the leader may have taken the input.
-        if outcome == ForwardResult::BecameLeader {
-            input.drain(..amqp::PROTOCOL_HEADER.len());
-        }
-        outcome
+        compat::forward_to_leader(&mut self.executor, socket, input).await
     }
 
-    /// Has the leader of a database serve a client that has sent connection.open, and after it `input`. That leader replays the
-    /// handshake, and checks the login again.
+    /// Has the leader of a database serve a client that has sent connection.open, and after it `input`.
     async fn continue_in_shard(mut self, db: DbId, input: Vec<u8>) {
         if self.flush().await.is_err() || self.peer.unread_bytes() != 0 {
             return;
         }
-        let replayed = [&amqp::PROTOCOL_HEADER[..], &self.handshake, &input].concat();
-        let AmqpConnection { mut executor, peer: Peer::Client(socket, _), .. } = self else { return };
-        if let Err(refused) = forward_to_shard(&mut executor, *socket, (Port::Amqp, db), replayed).await {
-            let ((mut socket, reason), mut out) = (*refused, Vec::new());
-            let Refusal { code, text } = Refusal::connection_forced(reason.to_string());
-            amqp::write_method(&mut out, 0, &Method::Close { code, text: text.as_bytes(), class: 10, method: 40 });
-            // The connection ends in either case.
-            _ = socket.send(&out, CLIENT_MIN_RATE).await;
-            socket.close().await;
-        }
+        let AmqpConnection { mut executor, peer: Peer::Client(socket, _), handshake, .. } = self else { return };
+        compat::forward_to_database(&mut executor, *socket, db, [handshake, input].concat()).await;
     }
 
     /// Requeues unacknowledged messages, and deletes the connection's exclusive queues.

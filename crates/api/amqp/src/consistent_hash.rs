@@ -5,7 +5,6 @@
 //!
 //! Source: Schindelhauer and Schomaker, "Weighted Distributed Hash Tables" (SPAA 2005), the logarithmic method.
 
-use crate::access::resource_of;
 use crate::topology::Binding;
 use base::checksum::crc32c;
 use wire::amqp::{FieldValue, Properties, Table};
@@ -71,7 +70,7 @@ pub fn weight(binding: &Binding) -> Option<u64> {
 /// The binding that gets a message with this hash.
 pub fn choose<'b>(bindings: impl Iterator<Item = &'b Binding>, hash: u32) -> Option<&'b Binding> {
     let score = |binding: &'b Binding| {
-        let mixed = mix(u64::from(hash) << 32 | u64::from(crc32c(resource_of(&binding.target).1)));
+        let mixed = mix(u64::from(hash) << 32 | u64::from(crc32c(binding.target.name())));
         // Strictly between 0 and 1.
         let uniform = ((mixed >> 12) as f64 + 0.5) / (1_u64 << 52) as f64;
         Some((weight(binding)? as f64 / -uniform.ln(), binding))

@@ -49,6 +49,7 @@ pub mod bindings;
 pub mod broker;
 pub mod changes;
 mod channel;
+mod compat;
 pub mod connection;
 mod consistent_hash;
 mod consume;

@@ -185,13 +185,29 @@ impl Registry {
         self.by_id.get(&id).cloned()
     }
 
+    /// The virtual host with this name.
+    pub fn with_name(&self, name: &[u8]) -> Option<Arc<Vhost>> {
+        number_of(name).map_or_else(|| self.named.get(name), |db| self.numbered.get(&db)).cloned()
+    }
+
+    /// The numbered virtual hosts, and then the others by name.
+    pub fn all(&self) -> Vec<Arc<Vhost>> {
+        self.numbered.values().chain(self.named.values()).cloned().collect()
+    }
+
+    /// The number of named virtual hosts.
+    pub fn named_count(&self) -> usize {
+        self.named.len()
+    }
+
     /// Adds a named virtual host.
     pub fn insert(&mut self, vhost: &Arc<Vhost>) {
         self.named.insert(vhost.name.clone().into_bytes(), Arc::clone(vhost));
         self.by_id.insert(vhost.id, Arc::clone(vhost));
     }
 
-    fn remove(&mut self, vhost: &Vhost) {
+    /// Removes a named virtual host, and marks it as deleted.
+    pub fn remove(&mut self, vhost: &Vhost) {
         vhost.is_deleted.store(true, Ordering::SeqCst);
         self.named.remove(vhost.name.as_bytes());
         self.by_id.remove(&vhost.id);
@@ -218,14 +234,12 @@ pub struct Put {
 impl Broker {
     /// The virtual host with this name, if it is in this shard.
     pub fn vhost(&self, name: &[u8]) -> Option<Arc<Vhost>> {
-        let registry = self.registry.read();
-        number_of(name).map_or_else(|| registry.named.get(name), |db| registry.numbered.get(&db)).cloned()
+        self.registry.read().with_name(name)
     }
 
     /// All virtual hosts of this shard: the numbered ones, and then the others by name.
     pub fn vhosts(&self) -> Vec<Arc<Vhost>> {
-        let registry = self.registry.read();
-        registry.numbered.values().chain(registry.named.values()).cloned().collect()
+        self.registry.read().all()
     }
 
     /// Creates a virtual host unless it exists, by default in database 0. Sets its metadata if that is given.
@@ -256,7 +270,7 @@ impl Broker {
             if NAME_BYTES_MAX < name.len() {
                 return refuse(format!("has a name of more than {NAME_BYTES_MAX} bytes"));
             }
-            if VHOSTS_MAX <= self.registry.read().named.len() {
+            if VHOSTS_MAX <= self.registry.read().named_count() {
                 return refuse(format!("would exceed the limit of {VHOSTS_MAX} virtual hosts"));
             }
         }

@@ -27,7 +27,7 @@ use service::proxied_session::await_epoch_end;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, OwnedMutexGuard, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, TryLockError, watch};
 use tokio::time::sleep;
 
 /// How long a leader waits for a connection to continue.
@@ -83,7 +83,7 @@ pub struct Seats {
     /// Until then, a connection without a seat has had nothing to release.
     awaited_until: Mutex<Option<Instant>>,
     /// Starts the roll calls.
-    vacated: Notify,
+    pub vacated: Notify,
 }
 
 impl Seats {
@@ -127,11 +127,31 @@ impl Seats {
     }
 
     /// Removes a seat, unless a later session has arrived.
-    fn remove(&self, id: u64, attempt: u64) {
+    pub fn remove(&self, id: u64, attempt: u64) {
         let mut all = self.all.lock();
         if all.get(&id).is_some_and(|seat| *seat.attempt.borrow() == attempt) {
             all.remove(&id);
         }
+    }
+
+    /// Replaces all seats with vacant ones for these connections. Other connections are awaited `until` then.
+    pub fn reset(&self, found: BTreeMap<u64, Holdings>, until: Instant) {
+        *self.awaited_until.lock() = Some(until);
+        *self.all.lock() = found.into_iter().map(|(id, holdings)| (id, Seat::new(holdings))).collect();
+    }
+
+    /// The absent connections, each with the number of its latest link.
+    pub fn absent(&self) -> Vec<(u64, u64)> {
+        let if_absent = |(id, seat): (&u64, &Seat)| seat.client.is_none().then(|| (*id, *seat.attempt.borrow()));
+        self.all.lock().iter().filter_map(if_absent).collect()
+    }
+
+    /// Tries to lock what a connection has left. `None` if it has no seat, or a session after `attempt` has arrived.
+    pub fn try_lock(&self, id: u64, attempt: u64) -> Option<Result<OwnedMutexGuard<Holdings>, TryLockError>> {
+        // Under the lock of all seats, so that no later session comes in between.
+        let all = self.all.lock();
+        let seat = all.get(&id).filter(|seat| *seat.attempt.borrow() == attempt)?;
+        Some(Arc::clone(&seat.holdings).try_lock_owned())
     }
 
     /// Waits while it is open whether an exclusive or auto-delete queue stays. A client whose node has failed declares its queues
@@ -276,9 +296,8 @@ pub async fn load(broker: &Arc<Broker>, epoch: LeaderEpoch) -> Result<(), CallEr
             queue.await_consumers(now + CONSUMER_GRACE, true);
         }
     }
-    *broker.seats.awaited_until.lock() = Some(now + GRACE);
     let ids: Vec<u64> = found.keys().copied().collect();
-    *broker.seats.all.lock() = found.into_iter().map(|(id, holdings)| (id, Seat::new(holdings))).collect();
+    broker.seats.reset(found, now + GRACE);
     for id in ids {
         release_later(broker, epoch, id, 0);
     }
@@ -334,8 +353,7 @@ pub fn watch_absences(broker: &Arc<Broker>, epoch: LeaderEpoch) {
 async fn call_roll(broker: &Arc<Broker>) -> bool {
     // The answers say nothing about a connection that leaves after the question.
     let asked_at = Instant::now();
-    let if_absent = |(id, seat): (&u64, &Seat)| seat.client.is_none().then(|| (*id, *seat.attempt.borrow()));
-    let absent: Vec<_> = broker.seats.all.lock().iter().filter_map(if_absent).collect();
+    let absent = broker.seats.absent();
     let Some(open) = broker.server.router().open_relays(&broker.server).await else { return false };
     let mut is_settled = open.iter().all(|id| broker.seats.client_of(*id).is_some());
     for (id, attempt) in absent {
@@ -355,11 +373,7 @@ async fn call_roll(broker: &Arc<Broker>) -> bool {
 
 /// Returns false if it must be tried again, because another task has the holdings.
 async fn release(broker: &Arc<Broker>, id: u64, attempt: u64) -> Result<bool, CallError> {
-    // Locked under the lock of the seats, so that no later session comes in between.
-    let locked = match broker.seats.all.lock().get(&id) {
-        Some(seat) if *seat.attempt.borrow() == attempt => Arc::clone(&seat.holdings).try_lock_owned(),
-        _ => return Ok(true),
-    };
+    let Some(locked) = broker.seats.try_lock(id, attempt) else { return Ok(true) };
     let Ok(mut holdings) = locked else { return Ok(false) };
     holdings.is_intact = false;
     if let Some(vhost) = holdings.vhost.clone().filter(|vhost| !vhost.is_deleted() && broker.server.has_whole(vhost.db))
