@@ -11,6 +11,7 @@ use std::path::Path;
 #[rustfmt::skip]
 const IMPORTERS: &[(&str, &[&str])] = &[
     ("crates/cluster/src", &["admin/upgrade.rs", "dispatch.rs", "forwarding/mod.rs"]),
+    ("crates/api/amqp/src", &["connection/mod.rs"]),
 ];
 
 /// The forbidden imports and the needless entries of the list, as text.

@@ -6,6 +6,11 @@ use std::path::Path;
 /// The `src` folder of each crate that has layers, and its folders and files, the topmost first.
 #[rustfmt::skip]
 const LAYERS: &[(&str, &[&str])] = &[
+    ("crates/api/amqp/src", &[
+        "lib", "protocol", "connection", "management", "leader", "queues", "validation", "vhosts", "changes", "quotas",
+        "access", "broker", "topology", "failover", "compat", "closing", "mailbox", "pattern", "pcre", "message", "names",
+        "refusal",
+    ]),
     ("crates/cluster/src", &[
         "lib", "start", "dispatch", "node_hooks", "admin", "verify", "membership", "shards", "replicas", "blobs",
         "forwarding", "compat", "member",

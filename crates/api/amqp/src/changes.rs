@@ -1,15 +1,14 @@
 //! Topology changes in a virtual host. They run one at a time, and are written to the journal before memory changes.
 
-use crate::broker::{Broker, Notification, Vhost};
-use crate::dead_letters::RETRY;
-use crate::delayed;
-use crate::failover::seats::RELAYED_ID;
-use crate::named_policies::NamedPolicy;
-use crate::names::is_reserved;
+use crate::broker::seats::RELAYED_ID;
+use crate::broker::{Broker, RETRY, Vhost};
+use crate::mailbox::Notification;
+use crate::names::{Name, is_reserved};
 use crate::refusal::{MethodError, Refusal, logged};
-use crate::rows::{self, Row, StoredQueue};
-use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Target};
-use crate::vhosts::Metadata;
+use crate::topology::delayed;
+use crate::topology::named_policies::NamedPolicy;
+use crate::topology::rows::{self, Metadata, Row, StoredQueue};
+use crate::topology::{Binding, Exchange, ExchangeKind, Queue, Target};
 use service::executor::{CallError, CommitToken, ErrorCode, ErrorReply, Executor, OrEnded};
 use service::proxied_session::{Ticket, write_with_result};
 use service::socket::End;

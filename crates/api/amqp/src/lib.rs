@@ -8,83 +8,54 @@
 //! An AMQP queue is the job queue of the same name, and a message is a job, so workers of all protocols share them.
 //! Exchanges and bindings are rows of a hash.
 //!
-//! | file | what it does |
-//! |---|---|
-//! | `connection.rs` | the event loop of one connection |
-//! | `peer.rs` | its other end: a socket, or a relay |
-//! | `failover/` | relays and sessions, by which a connection survives a change of leader |
-//! | `handshake.rs` | the opening and closing handshakes |
-//! | `stop.rs` | closing a connection whose node stops |
-//! | `frames.rs` | frame dispatch and message assembly |
-//! | `methods.rs` | the basic, confirm and tx methods |
-//! | `login.rs` | authentication |
-//! | `access.rs`, `grants.rs` | permissions; matching RabbitMQ's regular expressions |
-//! | `channel.rs` | the state of a channel |
-//! | `declare.rs`, `validation.rs` | declaring, binding and deleting; validation of declarations |
-//! | `publish.rs`, `store.rs` | publishing and publisher confirms; storing a message in its queues |
-//! | `consume.rs`, `dispatch.rs` | consumers and acknowledgements; deliveries |
-//! | `ack_timeout.rs` | the time limit for acknowledgements |
-//! | `management.rs` | publishing and getting messages for the management API |
-//! | `dead_letters.rs` | dead-lettering |
-//! | `topology.rs`, `bindings.rs`, `topics.rs` | routing |
-//! | `consistent_hash.rs`, `delayed.rs` | the exchange types of RabbitMQ's plugins |
-//! | `policy.rs`, `named_policies.rs`, `pattern.rs` | queue arguments, and policies of the management API |
-//! | `changes.rs`, `rows.rs` | topology changes, and their stored format |
-//! | `broker.rs` | shared state: mailboxes and timers; loading the topology |
-//! | `vhosts.rs` | virtual hosts, and the keys of their queues |
-//! | `quotas.rs` | the quotas of users and virtual hosts |
-//! | `shards.rs` | finds the shard of a virtual host |
-//! | `message.rs`, `names.rs`, `refusal.rs` | the message envelope; generated names; errors |
+//! A layer imports only those below it, which `cargo xtask tidy` checks. The `mod.rs` of a folder lists its files.
 //!
-//! In a cluster, only the leader of a virtual host's database serves its clients. Without the feature `failover`, other nodes
-//! forward them (`cluster/forwarding`), and their connections close when that leader changes.
+//! | layer | what it does |
+//! |---|---|
+//! | `protocol` | what the server calls |
+//! | `connection` | one connection: its handshake, channels, publishers and consumers |
+//! | `management` | publishes and gets messages for the management API |
+//! | `leader` | loads the topology, maintains the queues, and cleans up after connections that do not return |
+//! | `queues` | stores messages in queues; dead letters and delayed messages |
+//! | `validation`, `vhosts` | validate declarations; create and delete virtual hosts |
+//! | `changes` | writes a change of the topology |
+//! | `quotas`, `access` | the limits and the permissions of users and virtual hosts |
+//! | `broker` | the state that all connections share |
+//! | `topology` | exchanges, queues, bindings and policies; routing; their stored format |
+//! | `failover` | the relay on the client's node, by which a connection survives a change of leader |
+//! | `compat` | forwards a client in a cluster without the feature `failover` |
+//! | `closing` | closes a client's socket |
+//! | `mailbox` | the notifications for a connection |
+//! | `pattern`, `pcre` | regular expressions |
+//! | `message`, `names`, `refusal` | the message envelope; names; errors |
+//!
+//! In a cluster, only the leader of a virtual host's database serves its clients.
 //!
 //! `docs/compatibility-rabbitmq.md` lists the deliberate differences from RabbitMQ.
 //!
 //! Source: the AMQP 0-9-1 specification, and the behaviour of RabbitMQ 3.10.8 where it differs.
 
 pub mod access;
-mod ack_timeout;
-pub mod bindings;
 pub mod broker;
 pub mod changes;
-mod channel;
+mod closing;
 mod compat;
 pub mod connection;
-mod consistent_hash;
-mod consume;
-mod dead_letters;
-mod declare;
-mod delayed;
-mod dispatch;
 mod failover;
-mod frames;
-pub mod grants;
-mod handshake;
-pub mod login;
+mod leader;
+mod mailbox;
 pub mod management;
-mod memory;
 mod message;
-mod methods;
-mod migration;
-pub mod named_policies;
 mod names;
 pub mod pattern;
 mod pcre;
-mod peer;
-pub mod policy;
-mod publish;
+mod protocol;
+mod queues;
 mod quotas;
 pub mod refusal;
-mod rows;
-mod shards;
-mod stop;
-mod store;
-mod topics;
 pub mod topology;
 pub mod validation;
-pub mod version;
 pub mod vhosts;
 
 pub use self::broker::Broker;
-pub use self::failover::seats::await_consumers;
+pub use self::broker::seats::await_consumers;

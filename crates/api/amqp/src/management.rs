@@ -4,17 +4,18 @@
 //! Invariant: no message is still leased when a function returns, unless a command has failed.
 
 use crate::access::{Access, Permission, Resource};
-use crate::broker::{Broker, Vhost};
-use crate::dead_letters::{self, Reason};
-use crate::delayed;
+use crate::broker::Broker;
+use crate::broker::direct_reply::REPLY_TO;
 use crate::message::{Envelope, MessageReader, QueuedMessage, visible_properties};
-use crate::publish::{Destination, REPLY_TO, address, route, validate_properties};
+use crate::names::{Name, text};
+use crate::queues::dead_letters::{self, Reason};
+use crate::queues::destination::{Destination, address};
+use crate::queues::route::{route, validate_properties};
+use crate::queues::store::{Publication, needs_sync};
 use crate::refusal::{MethodError, Refusal};
-use crate::store::{Publication, needs_sync};
-use crate::topology::Name;
-use crate::validation::{no_queue, text};
-use crate::version::RabbitmqVersion;
-use clients::statistics::flows::DeliveryKind;
+use crate::topology::delayed;
+use crate::topology::version::RabbitmqVersion;
+use crate::validation::no_queue;
 use service::executor::{CallError, Executor};
 use service::socket::End;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use std::time::Instant;
 use wire::amqp::Properties;
 use wire::value::Value;
 
-pub use crate::channel::Settlement;
+pub use crate::message::Settlement;
 
 /// One call of [`get`] returns at most this many messages, and stops after this many bytes.
 const MESSAGES_MAX: u64 = 1000;
@@ -118,16 +119,6 @@ pub fn head_timestamp(reply: &Value) -> Option<u64> {
         Properties::decode(envelope.properties).ok()?.timestamp
     };
     ["headers", "leased-headers"].into_iter().filter_map(timestamp).min()
-}
-
-impl Vhost {
-    /// Counts the messages that a client has got from a queue without a consumer.
-    pub(crate) fn count_gets(&self, queue: &[u8], no_ack: bool, count: u64, redelivered_count: u64) {
-        let kind = if no_ack { DeliveryKind::GetNoAck } else { DeliveryKind::Get };
-        if let Some(flow) = self.topology.lock().queues.get(queue).and_then(|queue| queue.flow.as_ref()) {
-            flow.count_deliveries(kind, count, redelivered_count);
-        }
-    }
 }
 
 /// The number of messages that wait in a delayed-message exchange. `client` is as for [`publish`].

@@ -139,6 +139,17 @@ impl<'r> Iterator for MessageReader<'r> {
     }
 }
 
+/// How a client settles a delivered message. The numbers are sent between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Settlement {
+    /// Acknowledged.
+    Ack = 0,
+    /// Rejected with `requeue`.
+    Requeue = 1,
+    /// Rejected without `requeue`.
+    Reject = 2,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,7 +1,7 @@
-//! Server-generated and reserved names.
+//! Names of queues, exchanges and consumers, including generated and reserved ones.
 
-use crate::topology::Name;
 use service::Server;
+use std::sync::Arc;
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const LETTER_COUNT: usize = 22;
@@ -25,4 +25,12 @@ pub fn of_queue(server: &Server) -> Name {
 /// Whether only the server may create something with this name.
 pub fn is_reserved(name: &[u8]) -> bool {
     name.starts_with(b"amq.")
+}
+
+/// The name of a queue or an exchange, or a routing key.
+pub type Name = Arc<[u8]>;
+
+/// A name as text, for error messages.
+pub fn text(name: &[u8]) -> String {
+    String::from_utf8_lossy(name).into_owned()
 }

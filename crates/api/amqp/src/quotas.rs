@@ -3,8 +3,8 @@
 //! Deliberately not here: `database-bytes`. Its error closes the channel like any other. Blocking the connection would also
 //! stop the acknowledgements that make room.
 
+use crate::broker::Vhost;
 use crate::refusal::Refusal;
-use crate::vhosts::Vhost;
 use engine::Session;
 use engine::quotas::QuotaKind;
 use service::Server;

@@ -3,25 +3,20 @@
 use crate::access::{Access, Permission, Resource};
 use crate::broker::Vhost;
 use crate::changes::Changes;
-use crate::consistent_hash::{HashSource, weight};
-use crate::delayed;
-use crate::named_policies::NamedPolicy;
-use crate::names::is_reserved;
+use crate::names::{Name, is_reserved, text};
 use crate::pattern::MatchBudget;
-use crate::policy::{Policy, is_at_least_once, is_unlimited};
 use crate::refusal::{MethodError, Refusal};
-use crate::rows::{self, StoredQueue};
-use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Topology};
+use crate::topology::consistent_hash::{HashSource, weight};
+use crate::topology::delayed;
+use crate::topology::named_policies::NamedPolicy;
+use crate::topology::policy::{Policy, is_at_least_once, is_unlimited};
+use crate::topology::rows::{self, StoredQueue};
+use crate::topology::{Binding, Exchange, ExchangeKind, Queue, Topology};
 use wire::amqp::fields::put_entry;
 use wire::amqp::{FieldValue, Table};
 
 /// Longest name of a queue or an exchange.
 const NAME_BYTES_MAX: usize = 255;
-
-/// A name as text, for error messages.
-pub fn text(name: &[u8]) -> String {
-    String::from_utf8_lossy(name).into_owned()
-}
 
 /// The error for a missing queue.
 pub fn no_queue(name: &[u8], vhost: &Vhost) -> Refusal {

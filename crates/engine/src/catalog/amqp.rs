@@ -9,7 +9,7 @@
 //! Each field is percent-encoded, so a rule has no white space, quote or parenthesis. Releases without the feature
 //! `amqp-permissions` cannot read these rules.
 //!
-//! Deliberately not here: matching the expressions (`api_amqp::grants`). These rules allow no command.
+//! Deliberately not here: matching the expressions (`api_amqp::access::grants`). These rules allow no command.
 
 use std::collections::BTreeMap;
 

@@ -27,7 +27,7 @@ pub(super) fn is_amqp_entry(name: &[u8]) -> bool {
     name == TOPOLOGY_KEY || name.starts_with(MARK_PREFIX)
 }
 
-/// Whether this is a row of the topology as earlier releases stored it in the ordinary key (`api/amqp/src/rows.rs`).
+/// Whether this is a row of the topology as earlier releases stored it in the ordinary key (`api/amqp/src/topology/rows.rs`).
 pub fn is_legacy_topology_row(field: &Field<'_>) -> bool {
     const PREFIXES: [&[u8]; 4] = [b"exchange:", b"queue:", b"binding:", b"rule:"];
     field.value.first() == Some(&1) && PREFIXES.iter().any(|prefix| field.name.starts_with(prefix))

@@ -15,6 +15,7 @@
 //!
 //! Numbers and flags are varints. An *offset* counts the client's bytes after connection.open. `mirror.rs` defines the entries.
 
+use crate::closing::Farewell;
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated};
 use service::protocol::LinkStream;
@@ -111,17 +112,6 @@ pub struct Report<'r> {
     pub entries: &'r [u8],
     /// Whole frames for the client.
     pub output: &'r [u8],
-}
-
-/// How the client's socket is closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Farewell {
-    /// At once.
-    Abrupt = 0,
-    /// After the output, by the client, which has asked for the close.
-    ByClient = 1,
-    /// After the output, by the server.
-    ByServer = 2,
 }
 
 /// A message on a link.

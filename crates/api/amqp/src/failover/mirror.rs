@@ -1,4 +1,4 @@
-//! A relay's copy of its session's state: a map whose values only sessions understand (`state.rs`).
+//! A relay's copy of its session's state: a map whose values only sessions understand (`connection/state.rs`).
 //!
 //! ```text
 //! entry   channel kind number value:bytes      kind 0: the channel, or the connection in channel 0; 1: a consumer;
@@ -7,7 +7,7 @@
 //!
 //! An empty value removes the item. Removing a channel also removes its other items.
 
-use super::link::{put_numbers, read_number};
+use crate::failover::link::{put_numbers, read_number};
 use base::codec::put_bytes;
 use base::{Reader, Truncated};
 use std::collections::BTreeMap;

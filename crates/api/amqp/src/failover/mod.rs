@@ -15,9 +15,8 @@
 //! | `backlog.rs` | the input that a new session would need |
 //! | `mirror.rs` | the relay's copy of the state |
 //! | `uplink.rs` | the session's end of the link |
-//! | `session.rs` | starts and ends a session |
-//! | `state.rs` | reports the state, and restores it |
-//! | `seats.rs` | keeps the messages and queues of a connection that has no session |
+//!
+//! Deliberately not here: the session (`connection/session.rs`, `connection/state.rs`), and the grace period (`leader/grace.rs`).
 //!
 //! Invariants:
 //! - A report leaves only when all earlier writes of its leader are committed.
@@ -28,7 +27,4 @@ pub(crate) mod backlog;
 pub(crate) mod link;
 pub(crate) mod mirror;
 pub(crate) mod relay;
-pub(crate) mod seats;
-pub(crate) mod session;
-pub(crate) mod state;
 pub(crate) mod uplink;

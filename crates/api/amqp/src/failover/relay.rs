@@ -7,11 +7,10 @@
 //!
 //! Invariant: a session gets no input before its first report. So the mirror has the ticket of every write.
 
-use super::backlog::Backlog;
-use super::link::{Farewell, Link, Message, Opening, PING_INTERVAL, Progress, Report, Settings};
-use super::mirror::Mirror;
-use crate::peer::linger;
-use crate::stop;
+use crate::closing::{self, Farewell, linger};
+use crate::failover::backlog::Backlog;
+use crate::failover::link::{Link, Message, Opening, PING_INTERVAL, Progress, Report, Settings};
+use crate::failover::mirror::Mirror;
 use base::Truncated;
 use budget::Reservation;
 use clients::failures::Failure;
@@ -247,7 +246,7 @@ impl Relay {
         }
         self.mirror.apply(report.entries)?;
         self.is_closing |= report.is_closing;
-        self.socket.client().set_stop_order(stop::order(!self.is_closing, self.mirror.is_consuming()));
+        self.socket.client().set_stop_order(closing::order(!self.is_closing, self.mirror.is_consuming()));
         self.link.is_established = true;
         self.link.owes_progress |= report.wants_progress;
         self.link.received_bytes += report.output.len() as u64;
@@ -269,7 +268,7 @@ impl Relay {
         let is_ping_due = PING_INTERVAL <= state.unpinged && link.queued_bytes() == 0;
         let wants_report = self.backlog.take_request() || is_ping_due;
         let is_stopping = self.socket.client().is_stopping();
-        let is_idle = is_stopping && stop::PUBLISHER_QUIET_TIME <= self.heard_at.elapsed();
+        let is_idle = is_stopping && closing::PUBLISHER_QUIET_TIME <= self.heard_at.elapsed();
         let progress = Progress {
             received_bytes: state.received_bytes,
             unsent_bytes: self.unsent.len() as u64,
@@ -371,7 +370,7 @@ impl Relay {
 
     fn add_close(&mut self, reason: &str) {
         let mut out = Vec::new();
-        stop::write_forced_close(&mut out, reason);
+        closing::write_forced_close(&mut out, reason);
         self.unsent.add(&mut out);
     }
 
@@ -387,11 +386,11 @@ impl Relay {
         let is_killed = self.socket.client().was_aborted() || !self.is_client_gone;
         if self.socket.client().is_overdue() {
             let mut out = Vec::new();
-            stop::write_close(&mut out);
+            closing::write_close(&mut out);
             self.unsent.add(&mut out);
             _ = self.socket.send_rest(&mut self.unsent).await;
         } else if farewell == Farewell::Abrupt && is_killed && !self.socket.client().is_stopping() {
-            self.add_close(stop::KILLED);
+            self.add_close(closing::KILLED);
         }
         _ = self.socket.send_some(&mut self.unsent).await;
         if farewell != Farewell::Abrupt {

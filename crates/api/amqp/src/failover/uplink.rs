@@ -2,9 +2,10 @@
 //!
 //! Deliberately not here: the contents of a report (`state.rs`).
 
-use super::link::{Farewell, Link, Message, PING_INTERVAL, Progress, Report};
-use crate::broker::ReplyOrigin;
-use crate::topology::Name;
+use crate::closing::Farewell;
+use crate::failover::link::{Link, Message, PING_INTERVAL, Progress, Report};
+use crate::mailbox::ReplyOrigin;
+use crate::names::Name;
 use clients::Client;
 use service::executor::Transport;
 use service::proxied_session::Ticket;

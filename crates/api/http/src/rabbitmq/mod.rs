@@ -49,9 +49,9 @@ use crate::context::{Admission, RequestContext};
 use crate::problem::status_of;
 use crate::request::{Method, Request};
 use api_amqp::Broker;
+use api_amqp::access::login::{authenticate, is_barred};
 use api_amqp::access::{Access, Api, Permission, resource_of};
 use api_amqp::broker::Vhost;
-use api_amqp::login::{authenticate, is_barred};
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Target};
 use engine::acl::Tag;
@@ -547,7 +547,8 @@ async fn queues(
             add_sizes(&mut described, &sizes, queue.is_durable);
         }
         if queue.policy.counts_deliveries() {
-            let limit = api_amqp::version::RabbitmqVersion::of(ctx.executor.server()).delivery_limit(&queue.policy);
+            let limit =
+                api_amqp::topology::version::RabbitmqVersion::of(ctx.executor.server()).delivery_limit(&queue.policy);
             described["delivery_limit"] = limit.map_or_else(|| "unlimited".into(), Json::from);
         }
         all.push(described);

@@ -12,8 +12,8 @@ use super::users::{accounts, begin_or_refuse, find_account, find_vhost, finish, 
 use super::write::{Body, Changed, wrong_type};
 use super::{Answer, Context, only_reads, tags, vhosts};
 use crate::request::Method;
+use api_amqp::broker::Vhost;
 use api_amqp::refusal::{MethodError, Refusal};
-use api_amqp::vhosts::Vhost;
 use engine::acl::TopicGrant;
 use serde_json::Value as Json;
 

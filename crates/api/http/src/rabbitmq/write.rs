@@ -16,9 +16,9 @@ use crate::request::{Method, Request};
 use api_amqp::access::{Access, Permission, Resource};
 use api_amqp::broker::Vhost;
 use api_amqp::changes::{self, Changes};
-use api_amqp::named_policies::{AppliesTo, NamedPolicy};
 use api_amqp::pattern::MatchBudget;
 use api_amqp::refusal::{MethodError, Refusal};
+use api_amqp::topology::named_policies::{AppliesTo, NamedPolicy};
 use api_amqp::topology::{Binding, ExchangeKind, Name, Queue, Target};
 use api_amqp::validation::{
     Declaration, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, refuse_reserved, set_policy,

@@ -6,7 +6,7 @@ use crate::rabbitmq::Context;
 use crate::rabbitmq::users::accounts;
 use crate::rabbitmq::{bindings, exchanges, object, policies, text, vhosts};
 use api_amqp::access::{Access, Permission};
-use api_amqp::vhosts::Vhost;
+use api_amqp::broker::Vhost;
 use base::{base64, hex};
 use engine::Session;
 use engine::acl::{Account, TopicGrant, User, VhostGrant};

@@ -12,11 +12,11 @@ use crate::rabbitmq::write::{
     Body, Changed, bind, name_of, priority_of, put_exchange, put_queue, target_of, wrong_type,
 };
 use crate::rabbitmq::{Answer, Context};
+use api_amqp::broker::Vhost;
 use api_amqp::changes;
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::Binding;
-use api_amqp::version::RabbitmqVersion;
-use api_amqp::vhosts::Vhost;
+use api_amqp::topology::version::RabbitmqVersion;
 use base::DbId;
 use config::redact::UserData;
 use serde_json::{Value as Json, json};

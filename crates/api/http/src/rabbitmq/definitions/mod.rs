@@ -25,7 +25,7 @@ pub use self::import::{import, log_skipped};
 
 use crate::rabbitmq::Context;
 use api_amqp::access::{Access, Api};
-use api_amqp::vhosts::Vhost;
+use api_amqp::broker::Vhost;
 use engine::acl::Account;
 use std::sync::Arc;
 
