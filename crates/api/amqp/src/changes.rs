@@ -1,6 +1,6 @@
 //! Topology changes in a virtual host. They run one at a time, and are written to the journal before memory changes.
 
-use crate::broker::seats::RELAYED_ID;
+use crate::broker::sessions::PROXIED_ID;
 use crate::broker::{Broker, RETRY, Vhost};
 use crate::mailbox::Notification;
 use crate::names::{Name, is_reserved};
@@ -46,7 +46,7 @@ fn stored(queue: &Queue) -> StoredQueue {
         is_durable: queue.is_durable,
         is_auto_delete: queue.is_auto_delete,
         is_exclusive: queue.owner.is_some(),
-        owner: queue.owner.filter(|id| id & RELAYED_ID != 0),
+        owner: queue.owner.filter(|id| id & PROXIED_ID != 0),
         was_consumed: queue.was_consumed,
         arguments: queue.arguments.clone(),
     }

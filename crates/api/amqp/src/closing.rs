@@ -1,4 +1,4 @@
-//! What a connection and a relay share in order to close a client's socket.
+//! What a connection and a proxy share in order to close a client's socket.
 
 use crate::refusal::Refusal;
 use clients::StopOrder;
@@ -20,7 +20,7 @@ pub(crate) const PUBLISHER_QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// How the client's socket is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Farewell {
+pub enum CloseMode {
     /// At once.
     Abrupt = 0,
     /// After the output, by the client, which has asked for the close.
@@ -56,12 +56,12 @@ pub(crate) fn order(is_open: bool, is_consuming: bool) -> StopOrder {
 ///
 /// Some clients keep sending messages after connection.close. If the socket closed at once, the kernel would reset
 /// the connection, and the client would see an error instead of connection.close-ok.
-pub async fn linger(socket: &mut Socket, unsent: &mut Unsent, farewell: Farewell) -> Result<(), End> {
+pub async fn linger(socket: &mut Socket, unsent: &mut Unsent, close_mode: CloseMode) -> Result<(), End> {
     let closing = async {
         while !unsent.is_empty() {
             socket.exchange(unsent, &mut Vec::new(), 0).await?;
         }
-        if farewell != Farewell::ByClient {
+        if close_mode != CloseMode::ByClient {
             // The client did not initiate the close, so it waits for the end of the stream.
             socket.shut().await?;
         }

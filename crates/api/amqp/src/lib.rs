@@ -22,7 +22,7 @@
 //! | `quotas`, `access` | the limits and the permissions of users and virtual hosts |
 //! | `broker` | the state that all connections share |
 //! | `topology` | exchanges, queues, bindings and policies; routing; their stored format |
-//! | `failover` | the relay on the client's node, by which a connection survives a change of leader |
+//! | `failover` | the proxy on the client's node, by which a connection survives a change of leader |
 //! | `compat` | forwards a client in a cluster without the feature `failover` |
 //! | `closing` | closes a client's socket |
 //! | `mailbox` | the notifications for a connection |
@@ -58,4 +58,4 @@ pub mod validation;
 pub mod vhosts;
 
 pub use self::broker::Broker;
-pub use self::broker::seats::await_consumers;
+pub use self::broker::sessions::await_consumers;

@@ -19,8 +19,8 @@ impl Protocol for Broker {
         Box::pin(AmqpConnection::new(self, accepted).serve())
     }
 
-    fn serve_relayed(self: Arc<Self>, relayed: Relayed) -> BoxFuture<'static, ()> {
-        Box::pin(session::serve(self, relayed))
+    fn serve_relayed(self: Arc<Self>, proxied: Relayed) -> BoxFuture<'static, ()> {
+        Box::pin(session::serve(self, proxied))
     }
 
     fn on_leader(self: Arc<Self>) -> BoxFuture<'static, ()> {

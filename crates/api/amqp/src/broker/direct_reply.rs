@@ -15,7 +15,7 @@ impl Broker {
         let mut fields = key.strip_prefix(REPLY_TO)?.strip_prefix(b".")?.split(|byte| *byte == b'.');
         let mut number = || parse_u64(fields.next()?);
         let (id, channel, secret) = (number()?, u16::try_from(number()?).ok()?, number()?);
-        let client = self.seats.client_of(id)?;
+        let client = self.sessions.client_of(id)?;
         let connections = self.connections.lock();
         let info = connections.get(&client)?;
         (info.reply_secret == secret && info.vhost == vhost.name && info.reply_channels.contains(&channel))

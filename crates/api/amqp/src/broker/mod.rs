@@ -6,14 +6,14 @@
 //! | file | what it does |
 //! |---|---|
 //! | `vhost.rs` | virtual hosts, and the keys of their queues |
-//! | `seats.rs` | the seats of relayed connections |
+//! | `sessions.rs` | the table of proxied connections |
 //! | `direct_reply.rs` | passes a direct reply to its requester |
 
 pub(crate) mod direct_reply;
-pub(crate) mod seats;
+pub(crate) mod sessions;
 pub(crate) mod vhost;
 
-use crate::broker::seats::Seats;
+use crate::broker::sessions::SessionTable;
 use crate::broker::vhost::Registry;
 use crate::mailbox::Mailbox;
 use crate::names::Name;
@@ -111,7 +111,7 @@ pub struct Broker {
     timers: Mutex<Timers>,
     pub(super) timer_set: Notify,
     pub(super) has_timer_task: AtomicBool,
-    pub(super) seats: Seats,
+    pub(super) sessions: SessionTable,
 
     /// The open connections, by client id.
     pub connections: Mutex<BTreeMap<u64, ConnectionInfo>>,
@@ -129,7 +129,7 @@ impl Broker {
             timers: Mutex::default(),
             timer_set: Notify::new(),
             has_timer_task: AtomicBool::new(false),
-            seats: Seats::default(),
+            sessions: SessionTable::default(),
 
             connections: Mutex::default(),
         })

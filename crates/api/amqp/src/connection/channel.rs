@@ -243,7 +243,7 @@ pub struct Channel {
     pub tag_last: u64,
     /// The queue that was declared last.
     pub queue_last: Option<Name>,
-    /// Set once a session has reported the channel to its relay.
+    /// Set once a session has reported the channel to its proxy.
     pub mirrored: Option<Box<Mirrored>>,
 }
 
@@ -280,8 +280,8 @@ impl Channel {
         }
     }
 
-    /// Notes that the relay's copy of a consumer is out of date.
-    fn note_consumer(&mut self, number: u64) {
+    /// Records that the proxy's copy of a consumer is out of date.
+    fn mark_consumer_changed(&mut self, number: u64) {
         if let Some(mirrored) = &mut self.mirrored {
             mirrored.consumers.push(number);
         }
@@ -293,13 +293,13 @@ impl Channel {
         self.consumer_numbers.insert(Arc::clone(&consumer.tag), number);
         *self.consumer_counts.entry(Arc::clone(&consumer.queue)).or_default() += 1;
         self.consumers.insert(number, consumer);
-        self.note_consumer(number);
+        self.mark_consumer_changed(number);
     }
 
     /// Removes a consumer.
     pub fn remove_consumer(&mut self, number: u64) -> Option<ChannelConsumer> {
         let consumer = self.consumers.remove(&number)?;
-        self.note_consumer(number);
+        self.mark_consumer_changed(number);
         self.consumer_numbers.remove(&consumer.tag);
         match self.consumer_counts.get_mut(&consumer.queue) {
             Some(count) if 1 < *count => *count -= 1,

@@ -106,7 +106,7 @@ impl AmqpConnection {
         prefetch: u32,
         former: Option<Place>,
     ) -> Result<(), Refusal> {
-        self.note_queue(queue);
+        self.record_queue(queue);
         let tag = Name::from(options.tag);
         let Place { is_active, since_us } =
             former.unwrap_or_else(|| Place { is_active: false, since_us: clients::wall_us() });
@@ -236,7 +236,7 @@ impl AmqpConnection {
             declared.used_at = Instant::now();
             Arc::clone(&declared.policy)
         };
-        self.note_queue(queue);
+        self.record_queue(queue);
         let name = Arc::clone(&self.worker);
         let count = if no_ack && self.peer.uplink().is_none() { b"-1" } else { &b"1"[..] };
         let args = [b"AMQP", b"TAKE", name.as_bytes(), b"0", BATCH_BYTES, &vhost.key(queue), count];

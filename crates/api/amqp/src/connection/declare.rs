@@ -6,7 +6,7 @@
 
 use crate::access::{Permission, Resource};
 use crate::broker::direct_reply::REPLY_TO;
-use crate::broker::seats;
+use crate::broker::sessions;
 use crate::broker::{Broker, Vhost};
 use crate::changes::{self, Changes};
 use crate::connection::AmqpConnection;
@@ -209,7 +209,7 @@ impl AmqpConnection {
         }
         self.access().check(Permission::Delete, Resource::Queue, name)?;
         if if_unused {
-            seats::await_consumers(vhost, name).await;
+            sessions::await_consumers(vhost, name).await;
         }
         let broker = Arc::clone(&self.broker);
         let mut changes = self.begin_change(&broker, vhost).await;
@@ -273,7 +273,7 @@ impl AmqpConnection {
             self.channel(number).queue_last = Some(name);
             return Ok(());
         }
-        broker.seats.await_owner(&vhost, &name).await;
+        broker.sessions.await_owner(&vhost, &name).await;
         if !passive && !vhost.topology.lock().queues.contains_key(&name) {
             self.wait_for_unpause().await?;
         }

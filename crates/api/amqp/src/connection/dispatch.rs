@@ -150,7 +150,7 @@ impl AmqpConnection {
             return Ok(0);
         }
         let count = i64::from(if consumer.no_ack { count } else { count.min(unacked_max) });
-        // A session removes a message only when its relay has it.
+        // A session removes a message only when its proxy has it.
         let count = if consumer.no_ack && !is_session { -count } else { count }.to_string();
         let (queue, credit, waker) =
             (Arc::clone(&consumer.queue), Arc::clone(&consumer.credit), consumer.waker.clone());

@@ -2,7 +2,7 @@
 
 use crate::access::login;
 use crate::access::{Access, Api};
-use crate::broker::seats::RELAYED_ID;
+use crate::broker::sessions::PROXIED_ID;
 use crate::broker::{ConnectionInfo, Vhost};
 use crate::connection::{AmqpConnection, Background, FRAME_BYTES_MAX, Stage};
 use crate::failover::link::Settings;
@@ -101,7 +101,7 @@ impl AmqpConnection {
                 self.ensure_slot()?;
                 let server = self.executor.server();
                 // With several shards, only connection.open tells which leader is needed.
-                if server.must_forward() && !server.has_other_shards() && !self.is_replayed && !self.needs_relay() {
+                if server.must_forward() && !server.has_other_shards() && !self.is_replayed && !self.needs_proxy() {
                     return Err(End::NotLeader.into());
                 }
                 write_method(&mut self.handshake, 0, method);
@@ -125,8 +125,8 @@ impl AmqpConnection {
                 write_method(&mut self.handshake, 0, method);
                 self.enter(Stage::Open);
             }
-            (Method::Open { vhost, .. }, Stage::Open) if self.needs_relay() => {
-                self.relay_settings = Some(Box::new(self.settings_for(vhost).await?));
+            (Method::Open { vhost, .. }, Stage::Open) if self.needs_proxy() => {
+                self.proxy_settings = Some(Box::new(self.settings_for(vhost).await?));
                 return Err(End::StartProxy.into());
             }
             (Method::Open { vhost, .. }, Stage::Open) => {
@@ -154,7 +154,7 @@ impl AmqpConnection {
     }
 
     /// Whether the client has connected to this node, and its connection can survive a change of leader.
-    fn needs_relay(&self) -> bool {
+    fn needs_proxy(&self) -> bool {
         self.broker.server.has_relays() && self.executor.session.hops == 0
     }
 
@@ -165,7 +165,7 @@ impl AmqpConnection {
         let db = db.ok_or_else(|| Refusal::no_vhost(&name))?;
         self.ensure_unspread(&name, db)?;
         Ok(Settings {
-            id: RealEntropy.random_u64().map_err(End::from)? | RELAYED_ID,
+            id: RealEntropy.random_u64().map_err(End::from)? | PROXIED_ID,
             attempt: 0,
             reply_secret: RealEntropy.random_u64().map_err(End::from)?,
             db,

@@ -1,6 +1,6 @@
 //! Dispatches the basic, confirm and tx methods to `publish.rs` and `consume.rs`, and commits transactions.
 
-use crate::broker::seats;
+use crate::broker::sessions;
 use crate::connection::AmqpConnection;
 use crate::connection::channel::{Confirms, Transaction};
 use crate::connection::consume::ConsumeOptions;
@@ -73,7 +73,7 @@ impl AmqpConnection {
                 }
                 let priority = priority_of(&arguments)?;
                 if exclusive {
-                    seats::await_consumers(&self.vhost(), &queue).await;
+                    sessions::await_consumers(&self.vhost(), &queue).await;
                 }
                 let tag =
                     self.consume(number, &queue, &ConsumeOptions { tag, no_ack, is_exclusive: exclusive, priority })?;

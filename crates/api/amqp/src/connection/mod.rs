@@ -14,7 +14,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `channel.rs` | the state of a channel |
-//! | `peer.rs` | the other end: a socket, or a relay |
+//! | `peer.rs` | the other end: a socket, or a proxy |
 //! | `handshake.rs` | the opening and closing handshakes |
 //! | `frames.rs` | frame dispatch and message assembly |
 //! | `methods.rs` | the basic, confirm and tx methods |
@@ -23,7 +23,7 @@
 //! | `consume.rs`, `dispatch.rs` | consumers and acknowledgements; deliveries |
 //! | `ack_timeout.rs` | the time limit for acknowledgements |
 //! | `stop.rs` | closes a connection whose node stops |
-//! | `session.rs` | starts and ends the session of a relay |
+//! | `session.rs` | starts and ends the session of a proxy |
 //! | `state.rs` | reports the state of a session, and restores it |
 
 mod ack_timeout;
@@ -43,13 +43,13 @@ mod stop;
 use crate::access::Access;
 use crate::broker::{Activity, Broker, Vhost};
 use crate::changes;
-use crate::closing::{Farewell, HANDSHAKE_TIMEOUT, linger};
+use crate::closing::{CloseMode, HANDSHAKE_TIMEOUT, linger};
 use crate::compat;
 use crate::connection::channel::{Channel, Incoming};
 use crate::connection::peer::Peer;
 use crate::failover::backlog::is_harmful_if_late;
 use crate::failover::link::Settings;
-use crate::failover::relay::Relay;
+use crate::failover::proxy::Proxy;
 use crate::mailbox::{Mailbox, Notification};
 use crate::refusal::Refusal;
 use base::DbId;
@@ -115,7 +115,7 @@ pub struct AmqpConnection {
     pub(super) broker: Arc<Broker>,
     pub(super) executor: Executor,
     pub(super) peer: Peer,
-    /// The owner of its exclusive queues: the client id, or the id that its relay has chosen.
+    /// The owner of its exclusive queues: the client id, or the id that its proxy has chosen.
     pub(super) id: u64,
     /// The worker in its leases.
     pub(super) worker: Arc<str>,
@@ -156,8 +156,8 @@ pub struct AmqpConnection {
     pub(super) is_replayed: bool,
     /// The database of the virtual host, if the leader of its shard must open it.
     pub(super) elsewhere: Option<DbId>,
-    /// Set if a relay must continue the connection.
-    pub(super) relay_settings: Option<Box<Settings>>,
+    /// Set if a proxy must continue the connection.
+    pub(super) proxy_settings: Option<Box<Settings>>,
     pub(super) tie: Option<DepartureGuard>,
     pub(super) channel_max: u16,
     pub(super) heartbeat: Duration,
@@ -234,7 +234,7 @@ impl AmqpConnection {
             epoch: LeaderEpoch::default(),
             handshake: Vec::new(),
             is_replayed: false,
-            relay_settings: None,
+            proxy_settings: None,
             elsewhere: None,
             tie: None,
             channel_max: 0,
@@ -259,8 +259,8 @@ impl AmqpConnection {
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
-                Err(End::StartProxy) if let Some(settings) = self.relay_settings.take() => {
-                    return Box::pin(self.continue_as_relay(*settings, input)).await;
+                Err(End::StartProxy) if let Some(settings) = self.proxy_settings.take() => {
+                    return Box::pin(self.continue_as_proxy(*settings, input)).await;
                 }
                 Err(End::NotLeader) if let Some(db) = self.elsewhere => {
                     return Box::pin(self.continue_in_shard(db, input)).await;
@@ -291,8 +291,8 @@ impl AmqpConnection {
         }
     }
 
-    /// Has a relay serve a client that has sent connection.open, and after it `input`.
-    async fn continue_as_relay(mut self, settings: Settings, input: Vec<u8>) {
+    /// Has a proxy serve a client that has sent connection.open, and after it `input`.
+    async fn continue_as_proxy(mut self, settings: Settings, input: Vec<u8>) {
         if self.flush().await.is_err() || self.peer.unread_bytes() != 0 {
             return;
         }
@@ -300,7 +300,7 @@ impl AmqpConnection {
         let server = Arc::clone(self.executor.server());
         let login = ForwardedClient::new(&server, self.executor.session(), socket.client(), &[]);
         drop((self.executor, self.handshake));
-        Box::pin(Relay::new(server, *socket, login, settings, self.heartbeat, input).serve()).await;
+        Box::pin(Proxy::new(server, *socket, login, settings, self.heartbeat, input).serve()).await;
     }
 
     /// Forwards a client that has logged in here.
@@ -343,7 +343,7 @@ impl AmqpConnection {
             }
         }
         let Some(vhost) = self.vhost.clone() else { return };
-        // Those of a session are released with its seat.
+        // Those of a session are released at the end of the grace period.
         if self.has_unsettled() && self.peer.uplink().is_none() {
             self.settle_later();
         }
@@ -476,7 +476,7 @@ impl AmqpConnection {
                     return Err(self.close_gracefully(End::Protocol).await);
                 }
             };
-            // A relay examines the socket itself.
+            // A proxy examines the socket itself.
             if is_harmful_if_late(&frame)
                 && let Peer::Client(socket, _) = &mut self.peer
                 && self.executor.has_left_in_freeze(&mut **socket).await
@@ -486,7 +486,7 @@ impl AmqpConnection {
             done += bytes;
             self.offset += bytes as u64;
             if let Err(end) = self.handle_frame(frame).await {
-                if self.elsewhere.is_some() || self.relay_settings.is_some() {
+                if self.elsewhere.is_some() || self.proxy_settings.is_some() {
                     input.drain(..done);
                 }
                 return Err(end);
@@ -678,11 +678,11 @@ impl AmqpConnection {
         if let Err(end) = self.flush().await {
             return end;
         }
-        let farewell = if matches!(end, End::Closed) { Farewell::ByClient } else { Farewell::ByServer };
+        let close_mode = if matches!(end, End::Closed) { CloseMode::ByClient } else { CloseMode::ByServer };
         match &mut self.peer {
-            Peer::Client(socket, unsent) => linger(socket, unsent, farewell).await.err().unwrap_or(end),
-            Peer::Relay(uplink) => {
-                uplink.farewell = farewell;
+            Peer::Client(socket, unsent) => linger(socket, unsent, close_mode).await.err().unwrap_or(end),
+            Peer::Proxy(uplink) => {
+                uplink.close_mode = close_mode;
                 end
             }
         }
@@ -814,7 +814,7 @@ impl AmqpConnection {
                     }
                 }
                 Notification::DirectReply { channel: number, origin, key, properties, body } => {
-                    if self.peer.uplink().zip(origin).is_some_and(|(uplink, origin)| !uplink.note_reply(origin)) {
+                    if self.peer.uplink().zip(origin).is_some_and(|(uplink, origin)| !uplink.record_reply(origin)) {
                         continue;
                     }
                     let Some(channel) = self.channels.get_mut(&number) else { continue };

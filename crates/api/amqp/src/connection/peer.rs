@@ -1,4 +1,4 @@
-//! Where a connection gets its frames from: the client's socket, or the link to the client's relay.
+//! Where a connection gets its frames from: the client's socket, or the link to the client's proxy.
 
 use crate::failover::uplink::Uplink;
 use service::executor::Transport;
@@ -8,17 +8,17 @@ use service::socket::{End, Socket, Unsent};
 pub enum Peer {
     /// The client's socket, and the output that is committed but not sent yet.
     Client(Box<Socket>, Unsent),
-    /// The client's relay.
-    Relay(Box<Uplink>),
+    /// The client's proxy.
+    Proxy(Box<Uplink>),
 }
 
 impl Peer {
-    /// The link, if the connection is the session of a relay.
+    /// The link, if the connection is the session of a proxy.
     #[inline]
     pub fn uplink(&mut self) -> Option<&mut Uplink> {
         match self {
             Peer::Client(..) => None,
-            Peer::Relay(uplink) => Some(uplink),
+            Peer::Proxy(uplink) => Some(uplink),
         }
     }
 
@@ -27,7 +27,7 @@ impl Peer {
     pub fn unread_bytes(&self) -> usize {
         match self {
             Peer::Client(_, unsent) => unsent.len(),
-            Peer::Relay(uplink) => uplink.unread_bytes(),
+            Peer::Proxy(uplink) => uplink.unread_bytes(),
         }
     }
 
@@ -35,7 +35,7 @@ impl Peer {
     pub fn transport(&mut self) -> &mut dyn Transport {
         match self {
             Peer::Client(socket, _) => &mut **socket,
-            Peer::Relay(uplink) => &mut **uplink,
+            Peer::Proxy(uplink) => &mut **uplink,
         }
     }
 
@@ -43,7 +43,7 @@ impl Peer {
     pub async fn exchange(&mut self, input: &mut Vec<u8>, bytes_wanted: usize) -> Result<usize, End> {
         match self {
             Peer::Client(socket, unsent) => socket.exchange(unsent, input, bytes_wanted).await,
-            Peer::Relay(uplink) => Box::pin(uplink.exchange(input)).await,
+            Peer::Proxy(uplink) => Box::pin(uplink.exchange(input)).await,
         }
     }
 }

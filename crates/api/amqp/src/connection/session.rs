@@ -1,13 +1,13 @@
-//! Starts and ends the session of a relayed connection on the leader.
+//! Starts and ends the session of a proxied connection on the leader.
 //!
 //! ```text
-//! open ─► take the seat ─► restore ─► turns … ─┬─ the connection ends ─► clean up
-//!                                              ├─ the link fails ─► vacate the seat
-//!                                              └─ the leader's epoch ends ─► dropped; the next leader loads everything
+//! open ─► restore ─► turns … ─┬─ the connection ends ─► clean up
+//!                             ├─ the link fails ─► suspend
+//!                             └─ the leader's epoch ends ─► dropped; the next leader loads everything
 //! ```
 
 use crate::broker::Broker;
-use crate::broker::seats::{CONSUMER_GRACE, Holdings};
+use crate::broker::sessions::{CONSUMER_GRACE, Resources};
 use crate::connection::peer::Peer;
 use crate::connection::{AmqpConnection, Stage};
 use crate::failover::link::{Link, Message, Opening};
@@ -29,13 +29,13 @@ use tokio::time::timeout;
 const NO_SHARD: u32 = u32::MAX;
 
 /// Serves a session until its link, its connection or the leader's epoch ends.
-pub async fn serve(broker: Arc<Broker>, relayed: Relayed) {
-    let client = relayed.client.id();
-    let epoch = relayed.epoch;
+pub async fn serve(broker: Arc<Broker>, proxied: Relayed) {
+    let client = proxied.client.id();
+    let epoch = proxied.epoch;
     tokio::select! {
         biased;
         () = await_epoch_end(&broker.server, epoch) => {}
-        () = Box::pin(serve_in_epoch(&broker, relayed)) => {}
+        () = Box::pin(serve_in_epoch(&broker, proxied)) => {}
     }
     broker.connections.lock().remove(&client);
 }
@@ -51,9 +51,9 @@ async fn read_opening(link: &mut Link) -> Option<Box<Opening>> {
     }
 }
 
-async fn serve_in_epoch(broker: &Arc<Broker>, relayed: Relayed) {
-    let executor = relayed.executor("amqp");
-    let Relayed { epoch, client, is_remote, link, .. } = relayed;
+async fn serve_in_epoch(broker: &Arc<Broker>, proxied: Relayed) {
+    let executor = proxied.executor("amqp");
+    let Relayed { epoch, client, is_remote, link, .. } = proxied;
     let mut link = Link::new(link);
     let Some(opening) = read_opening(&mut link).await else { return };
     if broker.server.must_forward() || !broker.load().await {
@@ -61,13 +61,13 @@ async fn serve_in_epoch(broker: &Arc<Broker>, relayed: Relayed) {
     }
     let id = opening.settings.id;
     let attempt = opening.settings.attempt;
-    let Some((mut holdings, successor)) = broker.seats.take(id, attempt).await else { return };
+    let Some((mut resources, successor)) = broker.sessions.take(id, attempt).await else { return };
     let ticket = Ticket { call: CallId { run: id, number: attempt }, horizon: broker.server.horizon() };
     let uplink =
         Uplink::new(link, (client, is_remote), successor, ticket, opening.offset, names::of_queue(&broker.server));
-    let mut connection = AmqpConnection::with(Arc::clone(broker), executor, Peer::Relay(Box::new(uplink)));
+    let mut connection = AmqpConnection::with(Arc::clone(broker), executor, Peer::Proxy(Box::new(uplink)));
     connection.epoch = epoch;
-    connection.run_session(opening, &mut holdings).await;
+    connection.run_session(opening, &mut resources).await;
     // The next session needs this one's place in the user's quota.
     drop(connection);
     // This also completes a cleanup that was interrupted.
@@ -75,11 +75,11 @@ async fn serve_in_epoch(broker: &Arc<Broker>, relayed: Relayed) {
 }
 
 impl AmqpConnection {
-    async fn run_session(&mut self, opening: Box<Opening>, holdings: &mut Holdings) {
-        let opened = self.open_session(&opening, holdings).await;
+    async fn run_session(&mut self, opening: Box<Opening>, resources: &mut Resources) {
+        let opened = self.open_session(&opening, resources).await;
         let is_restored = opened.is_ok();
         if is_restored {
-            self.broker.seats.set_client(self.id, Some(self.executor.client().id()));
+            self.broker.sessions.set_client(self.id, Some(self.executor.client().id()));
         }
         let method = if opening.entries.is_empty() { (10, 40) } else { (0, 0) };
         drop(opening);
@@ -101,9 +101,9 @@ impl AmqpConnection {
             End::Killed => !self.executor.client().was_aborted(),
             _ => false,
         };
-        holdings.is_intact = may_continue && (is_restored || holdings.is_intact);
+        resources.is_intact = may_continue && (is_restored || resources.is_intact);
         let queues = std::mem::take(&mut self.uplink().queues);
-        holdings.queues.extend(queues.into_iter().map(|queue| (queue, None)));
+        resources.queues.extend(queues.into_iter().map(|queue| (queue, None)));
         self.stop_deliveries();
         if may_continue {
             return self.suspend().await;
@@ -112,11 +112,11 @@ impl AmqpConnection {
         self.uplink().end().await;
         Box::pin(self.clean_up()).await;
         if is_restored && !self.has_unsettled() && !self.broker.server.must_forward() {
-            holdings.queues.clear();
+            resources.queues.clear();
         }
     }
 
-    async fn open_session(&mut self, opening: &Opening, holdings: &mut Holdings) -> Result<(), MethodError> {
+    async fn open_session(&mut self, opening: &Opening, resources: &mut Resources) -> Result<(), MethodError> {
         let settings = &opening.settings;
         self.id = settings.id;
         self.reply_secret = settings.reply_secret;
@@ -143,7 +143,7 @@ impl AmqpConnection {
         if opening.entries.is_empty() {
             self.ensure_unspread(&name, vhost.db)?;
         }
-        holdings.vhost = Some(Arc::clone(&vhost));
+        resources.vhost = Some(Arc::clone(&vhost));
         self.enter_vhost(vhost, &name)?;
         // That has tied the client to this shard. On its own node, it must outlive the leadership.
         self.executor.client().set_shard(NO_SHARD);
@@ -151,12 +151,12 @@ impl AmqpConnection {
             self.write_frame(0, &wire::amqp::Method::OpenOk { reserved: b"" });
             return Ok(());
         }
-        self.restore(opening, holdings).await
+        self.restore(opening, resources).await
     }
 
     /// Withdraws the consumers, and leaves their messages and queues for the next session.
     async fn suspend(&mut self) {
-        self.broker.seats.set_client(self.id, None);
+        self.broker.sessions.set_client(self.id, None);
         for (channel_number, channel) in std::mem::take(&mut self.channels) {
             for (number, mut consumer) in channel.consumers {
                 if let Some(pending) = consumer.take_wait() {
@@ -198,8 +198,8 @@ impl AmqpConnection {
         }
     }
 
-    /// Notes that a session is about to take messages from a queue.
-    pub(crate) fn note_queue(&mut self, queue: &[u8]) {
+    /// Records that a session is about to take messages from a queue.
+    pub(crate) fn record_queue(&mut self, queue: &[u8]) {
         let Some(uplink) = self.peer.uplink().filter(|uplink| !uplink.queues.contains(queue)) else { return };
         if let Some(vhost) = &self.vhost {
             let topology = vhost.topology.lock();

@@ -1,4 +1,4 @@
-//! Reports the state of a session to its relay, and restores it from the relay's mirror.
+//! Reports the state of a session to its proxy, and restores it from the proxy's mirror.
 //!
 //! ```text
 //! connection   time shard ticket consumer_last is_blocked has_queues count (offset reply)* acknowledged:ids requeued:ids
@@ -11,9 +11,9 @@
 //! ids          count id:bytes*
 //! ```
 //!
-//! Numbers and flags are varints. Deliberately not here: messages that are not stored yet. The relay sends their frames again.
+//! Numbers and flags are varints. Deliberately not here: messages that are not stored yet. The proxy sends their frames again.
 
-use crate::broker::seats::{self, Holdings, Leases};
+use crate::broker::sessions::{self, Leases, Resources};
 use crate::connection::channel::{Channel, ChannelConsumer, Confirms, Delivery, Transaction};
 use crate::connection::consume::{ConsumeOptions, Place, by_queue};
 use crate::connection::{AmqpConnection, Stage};
@@ -48,7 +48,7 @@ pub enum Loss {
     /// The log cannot tell which of its writes were committed.
     Receipts,
     /// It returns after its messages were requeued, or its queues deleted.
-    Holdings,
+    Resources,
     /// It waits for a direct reply, which no journal has.
     DirectReply,
     /// A consumer conflicts with one that has subscribed meanwhile.
@@ -63,7 +63,7 @@ impl From<Loss> for MethodError {
             Loss::State => "its state is malformed",
             Loss::Shard => "its database has moved to another shard",
             Loss::Receipts => "the outcome of its last requests is unknown",
-            Loss::Holdings => "its messages were requeued, or its queues deleted",
+            Loss::Resources => "its messages were requeued, or its queues deleted",
             Loss::DirectReply => "a direct reply may have been lost",
             Loss::Exclusivity => "a queue is in exclusive use",
             Loss::Memory => "the leader has no memory for its unacknowledged messages",
@@ -249,7 +249,7 @@ impl AmqpConnection {
         decode_route(bytes, &topology).map(Some)
     }
 
-    /// Keeps the route of a message in a session's transaction. The relay keeps its frames, from `offset` on.
+    /// Keeps the route of a message in a session's transaction. The proxy keeps its frames, from `offset` on.
     pub(crate) fn keep_route(&mut self, number: u16, offset: u64, route: &[Routed]) {
         let is_session = self.peer.uplink().is_some();
         let Some(transaction) = self.channel(number).transaction.as_mut().filter(|_| is_session) else { return };
@@ -260,7 +260,7 @@ impl AmqpConnection {
         transaction.first_offset.get_or_insert(offset);
     }
 
-    /// Waits for the commit, and queues a report, if there is output or the relay waits for one. Call it only between two frames.
+    /// Waits for the commit, and queues a report, if there is output or the proxy waits for one. Call it only between two frames.
     pub(crate) async fn report(&mut self) -> Result<(), End> {
         let handled = self.offset;
         if self.out.is_empty() && !self.uplink().owes_report(handled) {
@@ -322,11 +322,11 @@ impl AmqpConnection {
         out
     }
 
-    /// Continues from the last report that the relay has received.
-    pub(super) async fn restore(&mut self, opening: &Opening, holdings: &mut Holdings) -> Result<(), MethodError> {
+    /// Continues from the last report that the proxy has received.
+    pub(super) async fn restore(&mut self, opening: &Opening, resources: &mut Resources) -> Result<(), MethodError> {
         let broker = Arc::clone(&self.broker);
         let vhost = self.vhost();
-        let mut leases = leases::take_leases(&broker, &vhost, self.id, holdings).await?.ok_or(Loss::Memory)?;
+        let mut leases = leases::take_leases(&broker, &vhost, self.id, resources).await?.ok_or(Loss::Memory)?;
         let mut is_complete = true;
         let mut entries = Reader::new(&opening.entries);
         while !entries.is_empty() {
@@ -335,8 +335,8 @@ impl AmqpConnection {
             if number == 0 {
                 let age_us = clients::wall_us().saturating_sub(reader.varint()?.cast_signed());
                 // An earlier leader may have released what it held.
-                if holdings.queues.is_empty() && seats::GRACE.as_micros() as i64 <= age_us {
-                    holdings.is_intact = false;
+                if resources.queues.is_empty() && sessions::GRACE.as_micros() as i64 <= age_us {
+                    resources.is_intact = false;
                 }
                 is_complete &= self.restore_connection(reader, opening.may_have_written, &mut leases).await?;
                 continue;
@@ -357,8 +357,8 @@ impl AmqpConnection {
                 }
             }
         }
-        if !is_complete && !holdings.is_intact {
-            return Err(Loss::Holdings.into());
+        if !is_complete && !resources.is_intact {
+            return Err(Loss::Resources.into());
         }
         self.restart_ack_deadlines();
         // The client has never seen the remaining messages.
@@ -395,7 +395,7 @@ impl AmqpConnection {
         self.uplink().next_name = reader.bytes()?.into();
         while !reader.is_empty() {
             let origin = ReplyOrigin { connection: reader.varint()?, position: (reader.varint()?, reader.varint()?) };
-            self.uplink().note_reply(origin);
+            self.uplink().record_reply(origin);
         }
         if may_have_written {
             match server.writes_of(ticket).await {

@@ -24,7 +24,7 @@ fn is_receiving(channel: &Channel) -> bool {
 }
 
 impl AmqpConnection {
-    /// Updates the connection's place in the drain. A relay does that for its session.
+    /// Updates the connection's place in the drain. A proxy does that for its session.
     pub(super) fn update_stop_order(&self) {
         if matches!(self.peer, Peer::Client(..)) {
             let is_consuming = self.channels.values().any(|one| !one.consumers.is_empty() || !one.unacked.is_empty());

@@ -13,7 +13,7 @@
 use base::Truncated;
 use wire::amqp::{self, Frame, FrameKind};
 
-/// With this much unhandled input, the relay stops reading. It asks for a report at half of it.
+/// With this much unhandled input, the proxy stops reading. It asks for a report at half of it.
 const INPUT_BYTES_MAX: usize = 512 << 10;
 /// Memory that an idle connection keeps for its input.
 const IDLE_BYTES_MAX: usize = 16 << 10;
@@ -50,10 +50,10 @@ struct KeptFrame {
     bytes: Vec<u8>,
 }
 
-/// The input of a relay.
+/// The input of a proxy.
 #[derive(Default)]
 pub struct Backlog {
-    /// The bytes from `offset` on. The relay appends to them.
+    /// The bytes from `offset` on. The proxy appends to them.
     pub input: Vec<u8>,
     frame_bytes_max: usize,
     offset: u64,

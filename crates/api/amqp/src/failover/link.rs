@@ -1,4 +1,4 @@
-//! The messages between a relay and its session.
+//! The messages between a proxy and its session.
 //!
 //! ```text
 //! message      kind:u8 body:bytes
@@ -10,12 +10,12 @@
 //! 4 close
 //!
 //! 5 report     handled is_closing wants_progress count (channel offset)* entries:bytes output
-//! 6 end        farewell:u8
+//! 6 end        close_mode:u8
 //! ```
 //!
 //! Numbers and flags are varints. An *offset* counts the client's bytes after connection.open. `mirror.rs` defines the entries.
 
-use crate::closing::Farewell;
+use crate::closing::CloseMode;
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated};
 use service::protocol::LinkStream;
@@ -26,7 +26,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
-/// How often a relay asks for a report. That shows the session that it is alive, and keeps the ticket recent.
+/// How often a proxy asks for a report. That shows the session that it is alive, and keeps the ticket recent.
 pub const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// The least room for a read.
 const READ_BYTES_MIN: usize = 4 << 10;
@@ -64,7 +64,7 @@ pub struct Settings {
     pub properties: Vec<u8>,
 }
 
-/// The first message of a relay.
+/// The first message of a proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opening {
     /// The connection's settings.
@@ -77,14 +77,14 @@ pub struct Opening {
     pub entries: Vec<u8>,
 }
 
-/// How far a relay has come with the output.
+/// How far a proxy has come with the output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The output that has arrived on this link.
     pub received_bytes: u64,
     /// The output that the client has not accepted yet.
     pub unsent_bytes: u64,
-    /// The relay's node stops. All input so far has been sent, unless a barrier holds it back.
+    /// The proxy's node stops. All input so far has been sent, unless a barrier holds it back.
     pub is_stopping: bool,
     /// It stops, and the client has been silent for a while. A session that has just begun cannot know that.
     pub is_idle: bool,
@@ -104,7 +104,7 @@ pub struct Report<'r> {
     pub handled: u64,
     /// The connection is closing, so no other session may continue it.
     pub is_closing: bool,
-    /// The relay must confirm this report at once.
+    /// The proxy must confirm this report at once.
     pub wants_progress: bool,
     /// The channels with messages that are not stored yet, in order. Each has the offset after the first such basic.publish.
     pub unstored: Vec<(u16, u64)>,
@@ -121,14 +121,14 @@ pub enum Message<'m> {
     Open(Box<Opening>),
     /// The client's next bytes.
     Input(&'m [u8]),
-    /// The relay's progress, and whether it wants a report on the input so far.
+    /// The proxy's progress, and whether it wants a report on the input so far.
     Progress(Progress, bool),
     /// The client has disconnected.
     Close,
     /// The session's progress.
     Report(Report<'m>),
     /// The session has ended the connection.
-    End(Farewell),
+    End(CloseMode),
 }
 
 /// Appends varints.
@@ -203,8 +203,8 @@ impl<'m> Message<'m> {
                 put_bytes(&mut head, report.entries);
                 (5, report.output)
             }
-            Message::End(farewell) => {
-                head.push(*farewell as u8);
+            Message::End(close_mode) => {
+                head.push(*close_mode as u8);
                 (6, &[])
             }
         };
@@ -243,7 +243,7 @@ impl<'m> Message<'m> {
                 output: reader.rest(),
             }),
             6 => {
-                let all = [Farewell::Abrupt, Farewell::ByClient, Farewell::ByServer];
+                let all = [CloseMode::Abrupt, CloseMode::ByClient, CloseMode::ByServer];
                 Message::End(*all.get(usize::from(reader.u8()?)).ok_or(Truncated)?)
             }
             _ => return Err(Truncated),
@@ -375,7 +375,7 @@ mod tests {
                 entries: b"e",
                 output: b"o",
             }),
-            Message::End(Farewell::ByServer),
+            Message::End(CloseMode::ByServer),
         ];
         let mut link = Link::new(Box::new(tokio::io::empty()));
         for message in messages {

@@ -1,4 +1,4 @@
-//! A relay's copy of its session's state: a map whose values only sessions understand (`connection/state.rs`).
+//! A proxy's copy of its session's state: a map whose values only sessions understand (`connection/state.rs`).
 //!
 //! ```text
 //! entry   channel kind number value:bytes      kind 0: the channel, or the connection in channel 0; 1: a consumer;
@@ -153,7 +153,7 @@ impl KeptRoutes {
         self.all.get(self.arrived_count).map(Vec::as_slice)
     }
 
-    /// Notes that the next message has arrived.
+    /// Records that the next message has arrived.
     pub fn advance(&mut self) {
         self.arrived_count += 1;
     }

@@ -1,19 +1,19 @@
 //! Connections that survive a change of leader (ADR 0074).
 //!
 //! ```text
-//! client ◄─► relay, on the client's node ── input ───────────────────────────────► session, on the leader
+//! client ◄─► proxy, on the client's node ── input ───────────────────────────────► session, on the leader
 //!            keeps the unhandled input   ◄─ report: output, changes of the state ─ an `AmqpConnection`
 //!            and a mirror of the state
 //! ```
 //!
-//! If the link fails, the relay sends the mirror and the unhandled input to a new session.
+//! If the link fails, the proxy sends the mirror and the unhandled input to a new session.
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `link.rs` | the messages between relay and session |
-//! | `relay.rs` | the client's socket, heartbeats, and the search for a leader |
+//! | `link.rs` | the messages between proxy and session |
+//! | `proxy.rs` | the client's socket, heartbeats, and the search for a leader |
 //! | `backlog.rs` | the input that a new session would need |
-//! | `mirror.rs` | the relay's copy of the state |
+//! | `mirror.rs` | the proxy's copy of the state |
 //! | `uplink.rs` | the session's end of the link |
 //!
 //! Deliberately not here: the session (`connection/session.rs`, `connection/state.rs`), and the grace period (`leader/grace.rs`).
@@ -26,5 +26,5 @@
 pub(crate) mod backlog;
 pub(crate) mod link;
 pub(crate) mod mirror;
-pub(crate) mod relay;
+pub(crate) mod proxy;
 pub(crate) mod uplink;

@@ -2,7 +2,7 @@
 //!
 //! Deliberately not here: the contents of a report (`state.rs`).
 
-use crate::closing::Farewell;
+use crate::closing::CloseMode;
 use crate::failover::link::{Link, Message, PING_INTERVAL, Progress, Report};
 use crate::mailbox::ReplyOrigin;
 use crate::names::Name;
@@ -49,7 +49,7 @@ pub struct Uplink {
     heard_at: Instant,
     is_client_gone: bool,
     /// The messages that were delivered without acknowledgement, each with a position in its report. They stay leased until the
-    /// relay has that report.
+    /// proxy has that report.
     in_transit: VecDeque<(u64, Vec<u8>)>,
     /// Names the session's receipts.
     pub ticket: Ticket,
@@ -65,8 +65,8 @@ pub struct Uplink {
     pub channels: Vec<u16>,
     /// The queues in which the session may have leases.
     pub queues: BTreeSet<Arc<[u8]>>,
-    /// How the relay must close the client's socket.
-    pub farewell: Farewell,
+    /// How the proxy must close the client's socket.
+    pub close_mode: CloseMode,
 }
 
 impl Uplink {
@@ -101,7 +101,7 @@ impl Uplink {
             next_name,
             channels: Vec::new(),
             queues: BTreeSet::new(),
-            farewell: Farewell::Abrupt,
+            close_mode: CloseMode::Abrupt,
         }
     }
 
@@ -110,7 +110,7 @@ impl Uplink {
         self.progress.unread_bytes(self.sent_bytes).min(u32::MAX.into()) as usize
     }
 
-    /// Whether the relay waits for a report, now that the input before `handled` is handled.
+    /// Whether the proxy waits for a report, now that the input before `handled` is handled.
     pub fn owes_report(&self, handled: u64) -> bool {
         self.is_report_requested || self.reported < self.wanted.min(handled)
     }
@@ -118,7 +118,7 @@ impl Uplink {
     /// Queues a report.
     pub fn report(&mut self, report: Report<'_>) {
         if std::mem::take(&mut self.is_report_requested) {
-            // The relay is silent until the first report, however long that takes.
+            // The proxy is silent until the first report, however long that takes.
             self.heard_at = Instant::now();
         }
         self.reported = report.handled;
@@ -147,8 +147,8 @@ impl Uplink {
         }
     }
 
-    /// Notes that a direct reply is delivered. Returns false if that has happened before.
-    pub fn note_reply(&mut self, origin: ReplyOrigin) -> bool {
+    /// Records that a direct reply is delivered. Returns false if that has happened before.
+    pub fn record_reply(&mut self, origin: ReplyOrigin) -> bool {
         match self.last_replies.iter().position(|last| last.connection == origin.connection) {
             Some(at) if origin.position <= self.last_replies[at].position => return false,
             Some(at) => _ = self.last_replies.remove(at),
@@ -159,22 +159,22 @@ impl Uplink {
         true
     }
 
-    /// What [`Uplink::note_reply`] remembers.
+    /// What [`Uplink::record_reply`] remembers.
     pub fn last_replies(&self) -> impl Iterator<Item = ReplyOrigin> {
         self.last_replies.iter().copied()
     }
 
-    /// Notes that the next report delivers a message that the client will not acknowledge.
+    /// Records that the next report delivers a message that the client will not acknowledge.
     pub fn add_in_transit(&mut self, id: &[u8]) {
         self.in_transit.push_back((self.sent_bytes, id.to_vec()));
     }
 
-    /// The ids of those messages that the relay has not confirmed.
+    /// The ids of those messages that the proxy has not confirmed.
     pub fn in_transit(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.in_transit.iter().map(|(_, id)| id)
     }
 
-    /// Removes the ids of those messages that the relay has confirmed, or of all if the connection `is_ending`.
+    /// Removes the ids of those messages that the proxy has confirmed, or of all if the connection `is_ending`.
     pub fn take_arrived(&mut self, is_ending: bool) -> impl Iterator<Item = Vec<u8>> {
         let count = self.in_transit.partition_point(|(at, _)| is_ending || *at < self.progress.received_bytes);
         self.in_transit.drain(..count).map(|(_, id)| id)
@@ -187,7 +187,7 @@ impl Uplink {
     }
 
     /// Sends and receives until something has arrived, or all is sent. Returns how many bytes it has appended to `input`. The
-    /// relay limits them.
+    /// proxy limits them.
     pub async fn exchange(&mut self, input: &mut Vec<u8>) -> Result<usize, End> {
         if self.input.is_empty() {
             let mut successor = self.successor.clone();
@@ -217,7 +217,7 @@ impl Uplink {
         }
         let was_sending = self.link.queued_bytes() != 0;
         if self.link.poll_exchange(ctx)?.is_pending() {
-            // The connection must stop counting the output, because the relay counts it now.
+            // The connection must stop counting the output, because the proxy counts it now.
             return if was_sending && self.link.queued_bytes() == 0 { Poll::Ready(Ok(())) } else { Poll::Pending };
         }
         self.heard_at = Instant::now();
@@ -254,10 +254,10 @@ impl Uplink {
         self.progress.is_idle
     }
 
-    /// Has the relay close the connection, and waits until it has dropped the link. Unread input could otherwise reset the link
-    /// before the relay has this message.
+    /// Has the proxy close the connection, and waits until it has dropped the link. Unread input could otherwise reset the link
+    /// before the proxy has this message.
     pub async fn end(&mut self) {
-        self.link.send(&Message::End(self.farewell));
+        self.link.send(&Message::End(self.close_mode));
         _ = timeout(PING_INTERVAL, async { while self.link.exchange().await.is_ok() {} }).await;
     }
 }

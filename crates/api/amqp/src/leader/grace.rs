@@ -1,15 +1,15 @@
-//! Keeps the messages and exclusive queues of a relayed connection while it has no session.
+//! Keeps the messages and exclusive queues of a proxied connection while it has no session.
 //!
 //! ```text
-//! a new leader finds its leases or queues ─► vacant ── a session begins ─► taken
+//! a new leader finds its leases or queues ─► absent ── a session begins ─► present
 //!                                            │   ▲────── the session ends ───┘
 //!                                            └── GRACE passes ─► messages requeued, queues deleted ─► removed
 //! ```
 //!
-//! A lease names its connection in the worker, and an exclusive queue in its row. The grace period ends early if a *roll call* of
-//! all members shows that the relay is gone.
+//! A lease names its connection in the worker, and an exclusive queue in its row. The grace period ends early if a poll of
+//! all members shows that the proxy is gone.
 
-use crate::broker::seats::{CONSUMER_GRACE, GRACE, Holdings, Leases};
+use crate::broker::sessions::{CONSUMER_GRACE, GRACE, Leases, Resources};
 use crate::broker::{Broker, RETRY};
 use crate::changes;
 use crate::leader::leases::{LeasePages, bytes_of, has_room, requeue, requeue_all};
@@ -22,17 +22,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// The pause before each roll call. Most connections return within it.
-const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(200);
+/// The pause before each poll of all members. Most connections return within it.
+const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Gives a vacant seat to each relayed connection that has leases or queues, and requeues all other leases. Call it as the last
+/// Adds an entry for each proxied connection that has leases or queues, and requeues all other leases. Call it as the last
 /// step of loading the topology.
 pub async fn load(broker: &Arc<Broker>, epoch: LeaderEpoch) -> Result<(), CallError> {
-    let mut found = BTreeMap::<u64, Holdings>::new();
+    let mut found = BTreeMap::<u64, Resources>::new();
     let mut known_bytes = 0;
     let vhosts = broker.vhosts();
     for vhost in &vhosts {
-        let intact = || Holdings { vhost: Some(Arc::clone(vhost)), queues: BTreeMap::new(), is_intact: true };
+        let intact = || Resources { vhost: Some(Arc::clone(vhost)), queues: BTreeMap::new(), is_intact: true };
         let queues: Vec<_> =
             vhost.topology.lock().queues.iter().map(|(name, one)| (Arc::clone(name), one.owner)).collect();
         for (queue, owner) in queues {
@@ -65,12 +65,12 @@ pub async fn load(broker: &Arc<Broker>, epoch: LeaderEpoch) -> Result<(), CallEr
         }
     }
     let ids: Vec<u64> = found.keys().copied().collect();
-    broker.seats.reset(found, now + GRACE);
+    broker.sessions.reset(found, now + GRACE);
     for id in ids {
         release_later(broker, epoch, id, 0);
     }
     if vhosts.iter().any(|vhost| !vhost.topology.lock().queues.is_empty()) {
-        broker.seats.vacated.notify_one();
+        broker.sessions.absence.notify_one();
     }
     Ok(())
 }
@@ -96,20 +96,20 @@ pub fn release_later(broker: &Arc<Broker>, epoch: LeaderEpoch, id: u64, attempt:
         while broker.server.leader_epoch() == epoch && !release(&broker, id, attempt).await.unwrap_or(false) {
             sleep(RETRY).await;
         }
-        broker.seats.remove(id, attempt);
+        broker.sessions.remove(id, attempt);
     });
 }
 
-/// Calls the roll while connections are absent.
+/// Polls all members for their proxies while connections are absent.
 pub fn watch_absences(broker: &Arc<Broker>, epoch: LeaderEpoch) {
     let broker = Arc::clone(broker);
     spawn_in_epoch(Arc::clone(&broker), epoch, async move {
         loop {
-            broker.seats.vacated.notified().await;
+            broker.sessions.absence.notified().await;
             let begun = Instant::now();
             while begun.elapsed() < GRACE {
-                sleep(ROLL_CALL_INTERVAL).await;
-                if call_roll(&broker).await {
+                sleep(MEMBER_POLL_INTERVAL).await;
+                if poll_members(&broker).await {
                     break;
                 }
             }
@@ -117,13 +117,13 @@ pub fn watch_absences(broker: &Arc<Broker>, epoch: LeaderEpoch) {
     });
 }
 
-/// Releases what the connections hold whose relays are gone. If no other is absent, the queues stop waiting, and it returns true.
-async fn call_roll(broker: &Arc<Broker>) -> bool {
+/// Releases what the connections hold whose proxies are gone. If no other is absent, the queues stop waiting, and it returns true.
+async fn poll_members(broker: &Arc<Broker>) -> bool {
     // The answers say nothing about a connection that leaves after the question.
     let asked_at = Instant::now();
-    let absent = broker.seats.absent();
+    let absent = broker.sessions.absent();
     let Some(open) = broker.server.router().open_relays(&broker.server).await else { return false };
-    let mut is_settled = open.iter().all(|id| broker.seats.client_of(*id).is_some());
+    let mut is_settled = open.iter().all(|id| broker.sessions.client_of(*id).is_some());
     for (id, attempt) in absent {
         is_settled &= open.contains(&id) || release(broker, id, attempt).await.unwrap_or(false);
     }
@@ -139,14 +139,15 @@ async fn call_roll(broker: &Arc<Broker>) -> bool {
     is_settled
 }
 
-/// Returns false if it must be tried again, because another task has the holdings.
+/// Returns false if it must be tried again, because another task has locked the resources.
 async fn release(broker: &Arc<Broker>, id: u64, attempt: u64) -> Result<bool, CallError> {
-    let Some(locked) = broker.seats.try_lock(id, attempt) else { return Ok(true) };
-    let Ok(mut holdings) = locked else { return Ok(false) };
-    holdings.is_intact = false;
-    if let Some(vhost) = holdings.vhost.clone().filter(|vhost| !vhost.is_deleted() && broker.server.has_whole(vhost.db))
+    let Some(locked) = broker.sessions.try_lock(id, attempt) else { return Ok(true) };
+    let Ok(mut resources) = locked else { return Ok(false) };
+    resources.is_intact = false;
+    if let Some(vhost) =
+        resources.vhost.clone().filter(|vhost| !vhost.is_deleted() && broker.server.has_whole(vhost.db))
     {
-        for (queue, known) in &mut holdings.queues {
+        for (queue, known) in &mut resources.queues {
             requeue_all(broker, &vhost, queue, id, known.take()).await?;
         }
         let mut changes = changes::begin(broker, &vhost).await;
@@ -155,6 +156,6 @@ async fn release(broker: &Arc<Broker>, id: u64, attempt: u64) -> Result<bool, Ca
             changes.delete_queue(&queue).await?;
         }
     }
-    holdings.vhost = None;
+    resources.vhost = None;
     Ok(true)
 }

@@ -1,8 +1,8 @@
-//! Finds and requeues the leases of relayed connections, by their workers.
+//! Finds and requeues the leases of proxied connections, by their workers.
 //!
 //! Leases are read in pages, because a new leader may have no memory for a copy of all of them.
 
-use crate::broker::seats::{Holdings, Leases};
+use crate::broker::sessions::{Leases, Resources};
 use crate::broker::{Broker, Vhost};
 use crate::names::Name;
 use crate::queues::dead_letters::{self, IDS_MAX, Reason};
@@ -20,7 +20,7 @@ const LEASE_BYTES: usize = 256;
 /// Copies of leases are measured from this size on.
 const UNMEASURED_BYTES_MAX: usize = 64 << 10;
 
-/// The worker in the leases of a relayed connection.
+/// The worker in the leases of a proxied connection.
 pub fn worker_of(address: &str, id: u64) -> String {
     format!("{address}{CONNECTION_MARK}{id}")
 }
@@ -35,7 +35,7 @@ pub(super) fn has_room(bytes: usize) -> bool {
     bytes <= UNMEASURED_BYTES_MAX || Promise::ask(budget::UNMEASURED_BYTES_MAX + bytes).is_some()
 }
 
-/// Some leases of a queue, by the relayed connection that has them.
+/// Some leases of a queue, by the proxied connection that has them.
 pub(super) type LeasePage = BTreeMap<Option<u64>, Leases>;
 
 /// Reads the leases of a queue in pages. The caller may end those that it has read.
@@ -139,7 +139,7 @@ pub async fn take_leases(
     broker: &Broker,
     vhost: &Vhost,
     id: u64,
-    holdings: &mut Holdings,
+    resources: &mut Resources,
 ) -> Result<Option<Leases>, CallError> {
     let (mut all, mut bytes) = (Leases::new(), 0);
     let mut add = |leases: Leases| {
@@ -147,7 +147,7 @@ pub async fn take_leases(
         all.extend(leases);
         has_room(bytes)
     };
-    for (queue, known) in &mut holdings.queues {
+    for (queue, known) in &mut resources.queues {
         if let Some(leases) = known.take() {
             if !add(leases) {
                 return Ok(None);

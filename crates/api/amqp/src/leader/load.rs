@@ -61,7 +61,7 @@ impl Broker {
         }
         drop(registry_lock);
         migration::start(self, epoch).await;
-        self.seats.clear();
+        self.sessions.clear();
         if is_failover && grace::load(self, epoch).await.is_err() {
             return false;
         }

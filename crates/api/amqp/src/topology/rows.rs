@@ -67,7 +67,7 @@ pub enum DecodedRow {
     QuorumByDefault,
 }
 
-/// What an operator has noted about a named virtual host.
+/// What an operator has written about a named virtual host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     /// Free text.

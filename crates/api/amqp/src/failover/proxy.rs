@@ -7,7 +7,7 @@
 //!
 //! Invariant: a session gets no input before its first report. So the mirror has the ticket of every write.
 
-use crate::closing::{self, Farewell, linger};
+use crate::closing::{self, CloseMode, linger};
 use crate::failover::backlog::Backlog;
 use crate::failover::link::{Link, Message, Opening, PING_INTERVAL, Progress, Report, Settings};
 use crate::failover::mirror::Mirror;
@@ -43,7 +43,7 @@ const LOCAL_LINK_BYTES: usize = 64 << 10;
 /// The session's estimate of the unread output may be wrong by this much.
 const PROGRESS_BYTES_MAX: u64 = 64 << 10;
 
-/// What a relay knows about its present link.
+/// What a proxy knows about its present link.
 #[derive(Default)]
 struct LinkState {
     /// A report has arrived.
@@ -58,7 +58,7 @@ struct LinkState {
 }
 
 /// Connects one client to its successive sessions.
-pub struct Relay {
+pub struct Proxy {
     /// The server of shard 0.
     server: Arc<Server>,
     socket: Socket,
@@ -87,8 +87,8 @@ pub struct Relay {
     give_up_at: Instant,
 }
 
-impl Relay {
-    /// A relay for a client that has sent connection.open, and after it `input`.
+impl Proxy {
+    /// A proxy for a client that has sent connection.open, and after it `input`.
     pub fn new(
         server: Arc<Server>,
         socket: Socket,
@@ -96,11 +96,11 @@ impl Relay {
         settings: Settings,
         heartbeat: Duration,
         input: Vec<u8>,
-    ) -> Relay {
+    ) -> Proxy {
         let tick = if heartbeat.is_zero() { TICK_MAX } else { TICK_MAX.min(heartbeat / 4) };
         let mut ticks = interval_at(Instant::now() + tick, tick);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Relay {
+        Proxy {
             input_memory: socket.client().memory().reservation(),
             output_memory: socket.client().memory().reservation(),
             backlog: Backlog::new(input, settings.frame_bytes_max),
@@ -130,7 +130,7 @@ impl Relay {
             let flow = match self.reach_leader().await {
                 Ok(Leader::Local(server)) => self.serve_locally(server).await,
                 Ok(Leader::Remote { link, replaced }) => self.serve_link(link, replaced).await,
-                Err(farewell) => self.close(farewell).await,
+                Err(close_mode) => self.close(close_mode).await,
             };
             if flow.is_break() {
                 return;
@@ -143,7 +143,7 @@ impl Relay {
         }
     }
 
-    async fn reach_leader(&mut self) -> Result<Leader, Farewell> {
+    async fn reach_leader(&mut self) -> Result<Leader, CloseMode> {
         let server = Arc::clone(&self.server);
         let login = self.login.clone();
         let db = self.settings.db;
@@ -168,32 +168,32 @@ impl Relay {
     async fn serve_locally(&mut self, server: Arc<Server>) -> ControlFlow<()> {
         let client = Arc::clone(self.socket.client());
         if client.was_killed() {
-            return self.close(Farewell::Abrupt).await;
+            return self.close(CloseMode::Abrupt).await;
         }
         let Some(protocol) = server.protocol_of(Port::Amqp) else { return ControlFlow::Continue(()) };
         let (near, far) = tokio::io::duplex(LOCAL_LINK_BYTES);
         let epoch = server.leader_epoch();
-        let relayed =
+        let proxied =
             Relayed { server, epoch, client, is_remote: false, login: self.login.clone(), link: Box::new(far) };
-        tokio::join!(self.serve_link(Box::new(near), Box::pin(pending())), protocol.serve_relayed(relayed)).0
+        tokio::join!(self.serve_link(Box::new(near), Box::pin(pending())), protocol.serve_relayed(proxied)).0
     }
 
     /// Uses a link until it fails, or the connection is closed.
     async fn serve_link(&mut self, stream: Box<dyn LinkStream>, replaced: BoxFuture<'static, ()>) -> ControlFlow<()> {
         match self.exchange(Link::new(stream), replaced).await {
-            Ok(()) if self.is_closing => self.close(Farewell::ByServer).await,
+            Ok(()) if self.is_closing => self.close(CloseMode::ByServer).await,
             Ok(()) if !self.backlog.is_whole() => {
-                let farewell = self
+                let close_mode = self
                     .give_up("the connection cannot continue after a failover: its node had no memory for a message");
-                self.close(farewell).await
+                self.close(close_mode).await
             }
             Ok(()) => ControlFlow::Continue(()),
-            Err(farewell) => self.close(farewell).await,
+            Err(close_mode) => self.close(close_mode).await,
         }
     }
 
     /// Returns when the link is of no more use. The error ends the connection.
-    async fn exchange(&mut self, mut link: Link, mut replaced: BoxFuture<'static, ()>) -> Result<(), Farewell> {
+    async fn exchange(&mut self, mut link: Link, mut replaced: BoxFuture<'static, ()>) -> Result<(), CloseMode> {
         self.settings.attempt += 1;
         link.send(&Message::Open(Box::new(Opening {
             settings: self.settings.clone(),
@@ -209,11 +209,11 @@ impl Relay {
                 tended = self.tend_client() => tended?,
                 () = &mut replaced => return Ok(()),
             }
-            while let Some(message) = link.take().map_err(|_| Farewell::Abrupt)? {
+            while let Some(message) = link.take().map_err(|_| CloseMode::Abrupt)? {
                 match message {
-                    Message::Report(report) => self.apply(report).map_err(|_| Farewell::Abrupt)?,
-                    Message::End(farewell) => return Err(farewell),
-                    _ => return Err(Farewell::Abrupt),
+                    Message::Report(report) => self.apply(report).map_err(|_| CloseMode::Abrupt)?,
+                    Message::End(close_mode) => return Err(close_mode),
+                    _ => return Err(CloseMode::Abrupt),
                 }
             }
             self.is_client_gone |= self.socket.send_some(&mut self.unsent).await.is_err();
@@ -295,7 +295,7 @@ impl Relay {
     }
 
     /// Waits for the client's socket or the next tick, and handles that. It can be cancelled.
-    async fn tend_client(&mut self) -> Result<(), Farewell> {
+    async fn tend_client(&mut self) -> Result<(), CloseMode> {
         let bytes_wanted = if self.backlog.has_room() { READ_BYTES_MIN } else { 0 };
         let client = Arc::clone(self.socket.client());
         let may_tell_stop = self.link.is_established && !self.link.has_sent_close && !self.link.told.is_stopping;
@@ -319,7 +319,7 @@ impl Relay {
         Ok(())
     }
 
-    fn tick(&mut self) -> Result<(), Farewell> {
+    fn tick(&mut self) -> Result<(), CloseMode> {
         self.link.unpinged += self.ticks.period();
         let db = self.settings.db;
         let shard = self.server.shards().map().locate(db, 0);
@@ -329,7 +329,7 @@ impl Relay {
             // Otherwise a session should still handle the last input, and requeue the client's messages.
             let client = self.socket.client();
             let is_over = client.was_aborted() || (client.was_killed() && !has_leader);
-            return if is_over || self.give_up_at <= Instant::now() { Err(Farewell::Abrupt) } else { Ok(()) };
+            return if is_over || self.give_up_at <= Instant::now() { Err(CloseMode::Abrupt) } else { Ok(()) };
         }
         if has_leader && self.link.is_established {
             // A session sends no reports while it waits, as for the end of CLIENT PAUSE.
@@ -351,7 +351,7 @@ impl Relay {
             self.unsent.add(&mut out);
             self.unspoken = Duration::ZERO;
         }
-        // The client's heartbeats cannot arrive while the relay does not read. Some clients begin only after open-ok.
+        // The client's heartbeats cannot arrive while the proxy does not read. Some clients begin only after open-ok.
         if self.backlog.has_room() && !self.mirror.is_empty() {
             self.unheard += self.ticks.period();
         }
@@ -362,10 +362,10 @@ impl Relay {
     }
 
     /// Queues connection.close, because no session can continue.
-    fn give_up(&mut self, reason: &str) -> Farewell {
+    fn give_up(&mut self, reason: &str) -> CloseMode {
         self.server.statistics.failures.note(Failure::Unavailable, reason);
         self.add_close(reason);
-        Farewell::ByServer
+        CloseMode::ByServer
     }
 
     fn add_close(&mut self, reason: &str) {
@@ -374,13 +374,13 @@ impl Relay {
         self.unsent.add(&mut out);
     }
 
-    /// Lets a roll call show that no session will continue the connection.
+    /// Lets a poll of all members show that no session will continue the connection.
     fn unlist(&self) {
         self.server.shards().amqp_relays.lock().remove(&self.settings.id);
     }
 
     /// Ends the client's stream. Errors are ignored, because the connection ends in any case.
-    async fn close(&mut self, farewell: Farewell) -> ControlFlow<()> {
+    async fn close(&mut self, close_mode: CloseMode) -> ControlFlow<()> {
         self.unlist();
         // It was killed here, or its session was.
         let is_killed = self.socket.client().was_aborted() || !self.is_client_gone;
@@ -389,12 +389,12 @@ impl Relay {
             closing::write_close(&mut out);
             self.unsent.add(&mut out);
             _ = self.socket.send_rest(&mut self.unsent).await;
-        } else if farewell == Farewell::Abrupt && is_killed && !self.socket.client().is_stopping() {
+        } else if close_mode == CloseMode::Abrupt && is_killed && !self.socket.client().is_stopping() {
             self.add_close(closing::KILLED);
         }
         _ = self.socket.send_some(&mut self.unsent).await;
-        if farewell != Farewell::Abrupt {
-            _ = linger(&mut self.socket, &mut self.unsent, farewell).await;
+        if close_mode != CloseMode::Abrupt {
+            _ = linger(&mut self.socket, &mut self.unsent, close_mode).await;
         }
         if self.socket.client().is_stopping() {
             _ = self.socket.linger().await;
@@ -405,7 +405,7 @@ impl Relay {
     }
 }
 
-impl Drop for Relay {
+impl Drop for Proxy {
     fn drop(&mut self) {
         self.unlist();
     }
