@@ -77,6 +77,30 @@ macro_rules! methods {
             $(#[doc = $about] $name { $(#[doc = stringify!($field)] $field: $kind),* },)*
         }
 
+        /// A method without its arguments.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum MethodKind {
+            $(#[doc = $about] $name,)*
+        }
+
+        impl MethodKind {
+            /// The method in the payload of a method's frame, whose arguments may be malformed. `None` if there is no such method.
+            pub fn of(payload: &[u8]) -> Option<MethodKind> {
+                let mut fields = Fields::new(payload);
+                match (fields.short().ok()?, fields.short().ok()?) {
+                    $(($class, $number) => Some(MethodKind::$name),)*
+                    _ => None,
+                }
+            }
+
+            /// The numbers of its class and of itself.
+            pub const fn id(self) -> (u16, u16) {
+                match self {
+                    $(MethodKind::$name => ($class, $number),)*
+                }
+            }
+        }
+
         impl<'m> Method<'m> {
             /// Reads the payload of a method's frame. `None` if there is no such method.
             ///
@@ -226,5 +250,12 @@ mod tests {
             assert_eq!(Method::decode(&bytes[..end]), Err(Malformed), "{end}");
         }
         assert_eq!(Method::decode(b"\0\x1e\0\x0a"), Ok(None));
+    }
+
+    #[test]
+    fn the_kind_of_a_method_needs_no_arguments() {
+        assert_eq!(MethodKind::of(b"\0\x32\0\x0a"), Some(MethodKind::QueueDeclare));
+        assert_eq!(MethodKind::QueueDeclare.id(), (50, 10));
+        assert_eq!([MethodKind::of(b"\0\x32\0"), MethodKind::of(b"\0\x1e\0\x0a")], [None; 2]);
     }
 }

@@ -24,7 +24,7 @@ pub mod method;
 pub mod properties;
 
 pub use fields::{FieldValue, Fields, Malformed, Table};
-pub use method::Method;
+pub use method::{Method, MethodKind};
 pub use properties::Properties;
 
 use std::fmt;
@@ -62,6 +62,14 @@ pub struct Frame<'f> {
     pub channel: u16,
     /// Its content.
     pub payload: &'f [u8],
+}
+
+impl Frame<'_> {
+    /// Its method. `None` if it has something else, or an unknown method.
+    #[inline]
+    pub fn method_kind(&self) -> Option<MethodKind> {
+        if self.kind == FrameKind::Method { MethodKind::of(self.payload) } else { None }
+    }
 }
 
 /// Why a connection cannot go on.

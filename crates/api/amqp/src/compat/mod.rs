@@ -10,7 +10,7 @@ use config::Port;
 use service::executor::Executor;
 use service::forwarding::{ForwardResult, forward, forward_to_shard};
 use service::socket::{CLIENT_MIN_RATE, Socket};
-use wire::amqp::{self, Method};
+use wire::amqp::{self, Method, MethodKind};
 
 /// Forwards a client to the leader of the only shard. `input` begins with its connection.start-ok.
 pub async fn forward_to_leader(executor: &mut Executor, socket: &mut Socket, input: &mut Vec<u8>) -> ForwardResult {
@@ -31,7 +31,8 @@ pub async fn forward_to_database(executor: &mut Executor, socket: Socket, db: Db
     if let Err(refused) = forward_to_shard(executor, socket, (Port::Amqp, db), input).await {
         let ((mut socket, reason), mut out) = (*refused, Vec::new());
         let Refusal { code, text } = Refusal::connection_forced(reason.to_string());
-        amqp::write_method(&mut out, 0, &Method::Close { code, text: text.as_bytes(), class: 10, method: 40 });
+        let (class, method) = MethodKind::Open.id();
+        amqp::write_method(&mut out, 0, &Method::Close { code, text: text.as_bytes(), class, method });
         // The connection ends in either case.
         _ = socket.send(&out, CLIENT_MIN_RATE).await;
         socket.close().await;

@@ -23,7 +23,7 @@ use service::socket::End;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
-use wire::amqp::{self, Method};
+use wire::amqp::{self, Method, MethodKind};
 
 /// Body bytes that are taken at a time.
 pub const BATCH_BYTES: &[u8] = b"1048576";
@@ -208,7 +208,7 @@ impl AmqpConnection {
     /// As [`AmqpConnection::deliver`], but closes the channel if the result is an error.
     async fn deliver_or_refuse(&mut self, id: ConsumerId, outcome: &Completed) -> Result<u32, End> {
         if let Some(refusal) = self.refusal_of(id, outcome) {
-            Box::pin(self.refuse(id.channel, &refusal, (60, 20))).await?;
+            Box::pin(self.refuse(id.channel, &refusal, MethodKind::Consume.id())).await?;
         }
         Ok(self.deliver(id, outcome))
     }

@@ -11,7 +11,7 @@ use crate::refusal::{MethodError, Refusal};
 use config::redact::UserData;
 use service::socket::End;
 use wire::amqp::method::LongText;
-use wire::amqp::{ContentHeader, Frame, FrameKind, Method};
+use wire::amqp::{ContentHeader, Frame, FrameKind, Method, MethodKind};
 
 /// The only class whose methods have content.
 const BASIC_CLASS: u16 = 60;
@@ -34,8 +34,8 @@ impl AmqpConnection {
             },
             FrameKind::Header | FrameKind::Body => match self.add_content(number, kind, payload) {
                 Ok(None) => return Ok(()),
-                Ok(Some(message)) => (Box::pin(self.publish(number, message)).await, (60, 40)),
-                Err(refusal) => (Err(refusal.into()), (60, 40)),
+                Ok(Some(message)) => (Box::pin(self.publish(number, message)).await, MethodKind::Publish.id()),
+                Err(refusal) => (Err(refusal.into()), MethodKind::Publish.id()),
             },
         };
         self.refuse_if_failed(handled, number, id).await

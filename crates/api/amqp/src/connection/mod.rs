@@ -70,7 +70,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
-use wire::amqp::{self, Method};
+use wire::amqp::{self, Method, MethodKind};
 
 /// Maximum frame size, as in RabbitMQ.
 pub const FRAME_BYTES_MAX: u32 = 128 << 10;
@@ -443,7 +443,7 @@ impl AmqpConnection {
             return Ok(());
         }
         self.blocked_publish = None;
-        Box::pin(self.refuse(0, &Refusal::resource_error(budget::NO_MEMORY), (60, 40))).await
+        Box::pin(self.refuse(0, &Refusal::resource_error(budget::NO_MEMORY), MethodKind::Publish.id())).await
     }
 
     /// Updates what the management API shows of this connection.
@@ -558,7 +558,7 @@ impl AmqpConnection {
         // The channel may have been closed meanwhile.
         if self.channels.get(&number).is_some_and(|channel| !channel.is_closing) {
             let published = self.publish(number, message).await;
-            self.refuse_if_failed(published, number, (60, 40)).await?;
+            self.refuse_if_failed(published, number, MethodKind::Publish.id()).await?;
         }
         if self.blocked_publish.is_none() && std::mem::take(&mut self.has_sent_blocked) {
             self.write_frame(0, &Method::Unblocked {});

@@ -24,6 +24,7 @@ use service::socket::End;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::time::timeout;
+use wire::amqp::{Method, MethodKind};
 
 /// No shard has this number, so no loss of leadership closes a client that has it.
 const NO_SHARD: u32 = u32::MAX;
@@ -81,7 +82,7 @@ impl AmqpConnection {
         if is_restored {
             self.broker.sessions.set_client(self.id, Some(self.executor.client().id()));
         }
-        let method = if opening.entries.is_empty() { (10, 40) } else { (0, 0) };
+        let method = if opening.entries.is_empty() { MethodKind::Open.id() } else { (0, 0) };
         drop(opening);
         let mut input = Vec::new();
         let mut turned = self.refuse_if_failed(opened, 0, method).await;
@@ -148,7 +149,7 @@ impl AmqpConnection {
         // That has tied the client to this shard. On its own node, it must outlive the leadership.
         self.executor.client().set_shard(NO_SHARD);
         if opening.entries.is_empty() {
-            self.write_frame(0, &wire::amqp::Method::OpenOk { reserved: b"" });
+            self.write_frame(0, &Method::OpenOk { reserved: b"" });
             return Ok(());
         }
         self.restore(opening, resources).await

@@ -11,7 +11,7 @@
 //! a queue.purge that has found no message, never undoes a later one of its connection.
 
 use base::Truncated;
-use wire::amqp::{self, Frame, FrameKind};
+use wire::amqp::{self, Frame, FrameKind, MethodKind};
 
 /// With this much unhandled input, the proxy stops reading. It asks for a report at half of it.
 const INPUT_BYTES_MAX: usize = 512 << 10;
@@ -29,18 +29,36 @@ enum Role {
 }
 
 fn role_of(frame: &Frame<'_>) -> Role {
-    match (frame.kind, frame.payload) {
-        (FrameKind::Header | FrameKind::Body, _) | (FrameKind::Method, [0, 60, 0, 40, ..]) => Role::Content,
-        // basic.get, ack, reject and nack, and tx.commit.
-        (FrameKind::Heartbeat, _) | (_, [0, 60, 0, 70 | 80 | 90 | 120, ..] | [0, 90, 0, 20]) => Role::Repeatable,
+    use MethodKind::{Ack, Get, Nack, Publish, Reject, TxCommit};
+    match (frame.kind, frame.method_kind()) {
+        (FrameKind::Header | FrameKind::Body, _) | (_, Some(Publish)) => Role::Content,
+        (FrameKind::Heartbeat, _) | (_, Some(Get | Ack | Reject | Nack | TxCommit)) => Role::Repeatable,
         _ => Role::Barrier,
     }
+}
+
+/// Whether a method is a request about an exchange or a queue.
+fn is_topology_request(method: MethodKind) -> bool {
+    use MethodKind as Kind;
+    matches!(method, Kind::ExchangeDeclare | Kind::ExchangeDelete | Kind::ExchangeBind | Kind::ExchangeUnbind)
+        || matches!(
+            method,
+            Kind::QueueDeclare | Kind::QueueDelete | Kind::QueuePurge | Kind::QueueBind | Kind::QueueUnbind
+        )
+}
+
+/// Whether a session may leave a receipt for a frame.
+fn may_write(frame: &Frame<'_>) -> bool {
+    role_of(frame) == Role::Content
+        || frame.method_kind().is_some_and(|method| method == MethodKind::TxCommit || is_topology_request(method))
 }
 
 /// Whether a frame of a client that has left could undo a later change, or take messages: it is a method on an exchange or a
 /// queue, basic.consume or basic.get.
 pub fn is_harmful_if_late(frame: &Frame<'_>) -> bool {
-    matches!((frame.kind, frame.payload), (FrameKind::Method, [0, 40 | 50, ..] | [0, 60, 0, 20 | 70, ..]))
+    frame
+        .method_kind()
+        .is_some_and(|method| matches!(method, MethodKind::Consume | MethodKind::Get) || is_topology_request(method))
 }
 
 struct KeptFrame {
@@ -116,7 +134,7 @@ impl Backlog {
     pub fn has_sent_writes(&self) -> bool {
         let mut sent = &self.input[..self.sent_bytes];
         while let Ok(Some((frame, bytes))) = amqp::read(sent, self.frame_bytes_max) {
-            if role_of(&frame) == Role::Content || matches!(frame.payload, [0, 90, 0, 20, ..] | [0, 40 | 50, ..]) {
+            if may_write(&frame) {
                 return true;
             }
             sent = &sent[bytes..];
@@ -215,14 +233,15 @@ impl Backlog {
 mod tests {
     use super::*;
 
-    fn method(channel: u8, class: u8, number: u8) -> Vec<u8> {
-        vec![1, 0, channel, 0, 0, 0, 4, 0, class, 0, number, 0xCE]
+    fn method(channel: u8, kind: MethodKind) -> Vec<u8> {
+        let (class, number) = kind.id();
+        vec![1, 0, channel, 0, 0, 0, 4, 0, class as u8, 0, number as u8, 0xCE]
     }
 
     #[test]
     fn a_barrier_is_sent_alone() {
-        let publishes = method(1, 60, 40).repeat(2);
-        let delete = method(1, 50, 40);
+        let publishes = method(1, MethodKind::Publish).repeat(2);
+        let delete = method(1, MethodKind::QueueDelete);
         let mut backlog = Backlog::new([&publishes[..], &delete, &publishes].concat(), 4096);
         for (expected, handled) in [(&publishes, 24), (&delete, 36)] {
             assert_eq!(backlog.take_sendable(), expected);
@@ -237,9 +256,10 @@ mod tests {
 
     #[test]
     fn a_rewind_repeats_unstored_messages_and_keeps_the_offsets_of_unhandled_frames() {
-        let publish = method(1, 60, 40);
-        let commit = method(1, 90, 20);
-        let input = [&publish[..], &publish, &method(2, 60, 40), &method(1, 60, 80), &commit].concat();
+        let publish = method(1, MethodKind::Publish);
+        let commit = method(1, MethodKind::TxCommit);
+        let input =
+            [&publish[..], &publish, &method(2, MethodKind::Publish), &method(1, MethodKind::Ack), &commit].concat();
         let mut backlog = Backlog::new(input, 4096);
         assert_eq!(backlog.take_sendable().len(), 60);
         for first_end in [24, 48] {
