@@ -2,7 +2,11 @@
 //!
 //! Invariants:
 //! - Each delivered message that is not settled is in `unacked`, and its job is leased.
+//! - No tag is used twice, or exceeds `tag_last`.
+//! - A consumer's `unacked` counts its deliveries in `unacked` and in the open transaction, and no delivery exceeds its prefetch limit.
 //! - A consumer in the state [`ConsumerState::Queued`] is in exactly one of `ready`, `starved` and `paused`.
+//!
+//! Assertions check the second and the third. A channel that was restored from a peer's bytes must first pass [`Channel::is_consistent`].
 
 use crate::access::Resource;
 use crate::broker::ChannelInfo;
@@ -386,14 +390,43 @@ impl Channel {
         self.starved.pop_front()
     }
 
+    /// Adds a delivery that awaits its settlement.
+    pub fn add_unacked(&mut self, delivery: Delivery) {
+        assert!(delivery.tag <= self.tag_last, "a delivery has a tag that was handed out");
+        let earlier = self.unacked.insert(delivery.tag, delivery);
+        assert!(earlier.is_none(), "a tag names one delivery");
+    }
+
+    /// Whether its deliveries agree with its counters. `consumer_last` is the number of the connection's newest consumer.
+    pub fn is_consistent(&self, consumer_last: u64) -> bool {
+        let settled = || self.transaction.iter().flat_map(|open| &open.settled).map(|(_, delivery, _)| delivery);
+        let mut tags = BTreeSet::new();
+        if !settled().all(|one| !self.unacked.contains_key(&one.tag) && tags.insert(one.tag)) {
+            return false;
+        }
+        let mut counts = BTreeMap::<u64, u32>::new();
+        for delivery in self.unacked.values().chain(settled()) {
+            if self.tag_last < delivery.tag {
+                return false;
+            }
+            if let Some(number) = delivery.consumer {
+                *counts.entry(number).or_default() += 1;
+            }
+        }
+        counts.keys().chain(self.consumers.keys()).all(|number| *number <= consumer_last)
+            && self.consumers.iter().all(|(number, one)| one.unacked == counts.get(number).copied().unwrap_or(0))
+    }
+
     /// Returns the credit of a settled message.
     pub fn release(&mut self, delivery: &Delivery, now: TimeMs) {
         if let Some(mirrored) = &mut self.mirrored {
             mirrored.settled.push(delivery.tag);
         }
+        assert!(!self.unacked.contains_key(&delivery.tag), "a settled delivery has left `unacked`");
         let Some(number) = delivery.consumer else { return };
         self.shared_prefetch.left.add(1);
         if let Some(consumer) = self.consumers.get_mut(&number) {
+            assert!(0 < consumer.unacked, "a delivery is settled once");
             let was_full = consumer.room() == 0;
             consumer.unacked -= 1;
             if was_full {
@@ -455,6 +488,23 @@ mod tests {
         add_consumer(&mut channel, 2, false, 5);
         channel.release(&delivery, NOW);
         assert_eq!((channel.shared_prefetch.left.get(), channel.consumers[&2].room()), (SharedPrefetch::UNLIMITED, 5));
+    }
+
+    #[test]
+    fn deliveries_that_contradict_the_counters_are_inconsistent() {
+        let delivery = |tag, consumer| Delivery { id: Vec::new(), tag, consumer, attempts: 0, deadline: None };
+        let mut channel = Channel { tag_last: 2, ..Channel::default() };
+        add_consumer(&mut channel, 1, false, 5);
+        let first = deliver(&mut channel).expect("it has credit");
+        assert!(!channel.is_consistent(1), "the consumer counts a missing delivery");
+        channel.add_unacked(Delivery { tag: 1, ..first });
+        assert!(channel.is_consistent(1));
+        assert!(!channel.is_consistent(0), "a later consumer would get the same number");
+        for (tag, is_consistent) in [(1, false), (2, true), (3, false)] {
+            let settled = vec![(tag, delivery(tag, None), Settlement::Ack)];
+            channel.transaction = Some(Transaction { settled, ..Transaction::default() });
+            assert_eq!(channel.is_consistent(1), is_consistent, "{tag}");
+        }
     }
 
     #[test]

@@ -263,7 +263,7 @@ impl AmqpConnection {
         channel.tag_last += 1;
         let tag = channel.tag_last;
         if !no_ack {
-            channel.unacked.insert(tag, Delivery { id: id.to_vec(), tag, consumer: None, attempts, deadline });
+            channel.add_unacked(Delivery { id: id.to_vec(), tag, consumer: None, attempts, deadline });
         } else if let Some(uplink) = self.peer.uplink() {
             uplink.add_in_transit(id);
         }

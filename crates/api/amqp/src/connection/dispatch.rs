@@ -244,9 +244,9 @@ impl AmqpConnection {
             let tag = channel.tag_last;
             if !consumer.no_ack {
                 count += 1;
-                channel
-                    .unacked
-                    .insert(tag, Delivery { id: job.to_vec(), tag, consumer: Some(id.number), attempts, deadline });
+                let delivery = Delivery { id: job.to_vec(), tag, consumer: Some(id.number), attempts, deadline };
+                let earlier = channel.unacked.insert(tag, delivery);
+                assert!(earlier.is_none(), "a tag names one delivery");
             } else if let Some(uplink) = self.peer.uplink() {
                 uplink.add_in_transit(job);
             }
@@ -261,6 +261,7 @@ impl AmqpConnection {
             let properties = visible_properties(envelope.properties, delivery_count);
             amqp::write_message(&mut self.out, id.channel, &method, &properties, body, self.frame_bytes_max);
         }
+        assert!(count <= consumer.room(), "a consumer takes no more than its prefetch limit allows");
         consumer.unacked += count;
         if let Some(flow) = &consumer.flow {
             let kind = if consumer.no_ack { DeliveryKind::DeliverNoAck } else { DeliveryKind::Deliver };

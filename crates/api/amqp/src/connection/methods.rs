@@ -119,7 +119,9 @@ impl AmqpConnection {
                 let transaction =
                     transaction.ok_or_else(|| Refusal::precondition_failed("channel is not transactional"))?;
                 // The messages are unacknowledged again.
-                channel.unacked.extend(transaction.settled.into_iter().map(|(tag, delivery, _)| (tag, delivery)));
+                for (_, delivery, _) in transaction.settled {
+                    channel.add_unacked(delivery);
+                }
                 self.write_frame(number, &Method::TxRollbackOk {});
             }
             _ => return Ok(false),

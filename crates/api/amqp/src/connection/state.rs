@@ -357,6 +357,9 @@ impl AmqpConnection {
                 }
             }
         }
+        if !self.channels.values().all(|channel| channel.is_consistent(self.consumer_last)) {
+            return Err(Loss::State.into());
+        }
         if !is_complete && !resources.is_intact {
             return Err(Loss::Resources.into());
         }

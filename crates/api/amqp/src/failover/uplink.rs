@@ -166,6 +166,8 @@ impl Uplink {
 
     /// Records that the next report delivers a message that the client will not acknowledge.
     pub fn add_in_transit(&mut self, id: &[u8]) {
+        let is_in_order = self.in_transit.back().is_none_or(|(at, _)| *at <= self.sent_bytes);
+        assert!(is_in_order, "`take_arrived` ends the leases in the order of their deliveries");
         self.in_transit.push_back((self.sent_bytes, id.to_vec()));
     }
 

@@ -66,7 +66,9 @@ impl<'p> LeasePages<'p> {
         let reply = Executor::maintenance(&self.broker.server, self.vhost.db).pinned().query(&args).await?;
         let listed = reply.elements().as_chunks::<3>().0;
         self.is_done = listed.len() < IDS_MAX;
-        self.after = listed.last().and_then(|[id, ..]| id.as_bytes()).map(<[u8]>::to_vec);
+        let last = listed.last().and_then(|[id, ..]| id.as_bytes()).map(<[u8]>::to_vec);
+        assert!(self.is_done || self.after < last, "each page of leases follows the previous one");
+        self.after = last;
         let mut page = LeasePage::new();
         for [id, attempts, worker] in listed {
             let parts = worker.as_bytes().and_then(|worker| str::from_utf8(worker).ok()?.rsplit_once(CONNECTION_MARK));
