@@ -15,7 +15,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const DISCARDED_BYTES: usize = 64 << 10;
 
 /// A publisher without confirms is awaited until it has been silent for this long. What it sends later is lost, and a busy
-/// machine can hold it up for longer than [`QUIET_TIME`] between its last read and its next message.
+/// machine can hold it up for longer than [`clients::QUIET_TIME`] between its last read and its next message.
 pub(crate) const PUBLISHER_QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// How the client's socket is closed.

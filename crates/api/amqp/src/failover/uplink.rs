@@ -1,6 +1,6 @@
 //! A session's end of its link: it takes the place of the client's socket.
 //!
-//! Deliberately not here: the contents of a report (`state.rs`).
+//! Deliberately not here: the contents of a report (`connection/state.rs`).
 
 use crate::closing::CloseMode;
 use crate::failover::link::{Link, Message, PING_INTERVAL, Progress, Report};

@@ -9,7 +9,7 @@
 //! Routes are cached by exchange and key until the topology changes. Routes that depend on the properties of the
 //! message are not cached.
 //!
-//! Deliberately not here: messages, which are in job queues of the same name, and the stored format (`rows.rs`).
+//! Deliberately not here: messages, which are in job queues of the same name.
 //!
 //! | file | what it does |
 //! |---|---|
