@@ -14,7 +14,7 @@ use journal::{
 };
 use keyspace::database::Stamp;
 use keyspace::record::batch::{Batch, batches};
-use keyspace::{Home, Partition, Spilled};
+use keyspace::{Location, Partition, Spilled};
 use libfuzzer_sys::fuzz_target;
 use sim::{SimClock, SimDisk};
 use std::collections::BTreeMap;
@@ -93,8 +93,8 @@ fn open(disk: &SimDisk) -> Option<(Vec<Seen>, Partition)> {
 fn apply(partition: &mut Partition, at: Position, record: &Record<'_>) {
     for Batch { effects, .. } in batches(&record.head, record.body).unwrap_or_default() {
         let version = Version(partition.version().0 + 1);
-        let home = Home(at.pack());
-        let stamp = Stamp { version, time: record.head.time, home, access: ACCESS };
+        let location = Location(at.pack());
+        let stamp = Stamp { version, time: record.head.time, location, access: ACCESS };
         let gone = |wanted: &Spilled| Err(ReadError::NotThere { position: wanted.position });
         let _refused = partition.replay(effects, &stamp, &mut { gone });
         drop(partition.take_garbage());

@@ -8,7 +8,7 @@
 //! end     0:u32 entry_count:u64 end_segment:u32 end_offset:u32 crc:u32         24 bytes
 //!
 //! entry   db:u8 kind:u8 form:u8 key version:varint revision:varint expires access:varint value
-//! value   form 0: image     form 1: home:u64 value_bytes:varint     form 6: head:bytes
+//! value   form 0: image     form 1: location:u64 value_bytes:varint     form 6: head:bytes
 //!         form 7: as form 1, then the expires of the hash's next field
 //! pages   db:u8 kind:u8 form:u8=5 key piece:bytes                             before the entry of a paged collection
 //! files   db:u8 0:u8 form:u8=8 extension:bytes list                           after the entries of a database with key files
@@ -47,7 +47,7 @@ use base::{DB_COUNT, PartitionId, Reader, TimeMs, Truncated, Version};
 use journal::{Position, SegmentId};
 use values::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT, annotated_db};
 use values::effect::{put_expires, read_expires};
-use values::home::Home;
+use values::location::Location;
 use values::pages::{Rebuild, Snapshot};
 use values::value::{Kind, Value, read_kind};
 
@@ -63,13 +63,13 @@ const PIECES_TRIES_MAX: u32 = 3;
 const READ_BYTES: usize = 64 << 10;
 
 const FORM_IMAGE: u8 = 0;
-const FORM_HOME: u8 = 1;
+const FORM_LOCATION: u8 = 1;
 const FORM_PIECE: u8 = 2;
 const FORM_WHOLE: u8 = 3;
 const FORM_ABORTED: u8 = 4;
 const FORM_PAGES: u8 = 5;
 const FORM_PAGED: u8 = 6;
-const FORM_HOME_EXPIRING: u8 = 7;
+const FORM_LOCATION_EXPIRING: u8 = 7;
 const FORM_KEY_FILES: u8 = 8;
 
 /// Where a checkpoint begins.
@@ -188,7 +188,7 @@ impl BlockWriter {
     ///
     /// # Cost
     /// One bucket chain: about six entries, whose values are copied up to `INLINE_BYTES_MAX` each. If the journal is
-    /// full, larger values have no home and are copied too, up to the threshold for pieces.
+    /// full, larger values have no location and are copied too, up to the threshold for pieces.
     pub fn add_bucket(&mut self, partition: &Partition, db: u8, cursor: u64) -> u64 {
         partition.index(db).scan(cursor, |entry| self.add_entry(partition.db(db), db, &entry))
     }
@@ -270,7 +270,7 @@ impl BlockWriter {
         put_bytes(&mut self.body, &self.piece);
     }
 
-    /// Adds a key as it is now, if it exists. It cannot have become cold, because no other pass runs during a checkpoint.
+    /// Adds a key as it is now, if it exists. It cannot have become cold, because no other writeback runs during a checkpoint.
     fn add_key(&mut self, partition: &Partition, db: u8, key: &[u8]) {
         if let Some(place) = partition.find(db, key) {
             put_entry(&mut self.body, partition.db(db), db, &partition.index(db).entry(place));
@@ -279,8 +279,8 @@ impl BlockWriter {
     }
 
     /// Whether this value must be appended to the journal first, because the checkpoint will store only its position.
-    pub fn needs_home(&self, entry: &EntryRef<'_>) -> bool {
-        self.limits.needs_home(entry)
+    pub fn needs_location(&self, entry: &EntryRef<'_>) -> bool {
+        self.limits.needs_location(entry)
     }
 
     /// Bytes that are not in a block yet.
@@ -362,13 +362,13 @@ fn put_properties(out: &mut Vec<u8>, meta: &Meta) {
 
 fn put_entry(out: &mut Vec<u8>, database: &Database, db: u8, entry: &EntryRef<'_>) {
     let meta = entry.meta_to_keep();
-    let by_home = meta.home.is_known() && !stays_resident(entry) && !matches!(entry.stored(), Stored::Int(_));
-    let deadline = (by_home && entry.kind() == Kind::Hash).then(|| database.fields_deadline(entry)).flatten();
-    let form = if by_home { deadline.map_or(FORM_HOME, |_| FORM_HOME_EXPIRING) } else { FORM_IMAGE };
+    let by_location = meta.location.is_known() && !stays_resident(entry) && !matches!(entry.stored(), Stored::Int(_));
+    let deadline = (by_location && entry.kind() == Kind::Hash).then(|| database.fields_deadline(entry)).flatten();
+    let form = if by_location { deadline.map_or(FORM_LOCATION, |_| FORM_LOCATION_EXPIRING) } else { FORM_IMAGE };
     put_head(out, db, entry.kind(), form, entry.key());
     put_properties(out, &meta);
-    if by_home {
-        out.extend_from_slice(&meta.home.0.to_le_bytes());
+    if by_location {
+        out.extend_from_slice(&meta.location.0.to_le_bytes());
         put_varint(out, entry.value_bytes() as u64);
         if deadline.is_some() {
             put_expires(out, deadline);
@@ -384,7 +384,7 @@ fn put_entry(out: &mut Vec<u8>, database: &Database, db: u8, entry: &EntryRef<'_
             value.encode_image(&mut image);
             put_bytes(out, &image);
         }
-        Stored::Spilled => unreachable!("a spilled entry has a home"),
+        Stored::Spilled => unreachable!("a spilled entry has a location"),
     }
 }
 
@@ -626,14 +626,14 @@ impl Loader<'_> {
             FORM_PAGES => {
                 return self.pages.get_or_insert_with(|| Rebuild::new(&self.partition.pager)).add(reader.bytes()?);
             }
-            FORM_IMAGE | FORM_HOME | FORM_HOME_EXPIRING | FORM_PAGED
+            FORM_IMAGE | FORM_LOCATION | FORM_LOCATION_EXPIRING | FORM_PAGED
                 if self.partial.is_none() && self.pages.is_some() == (form == FORM_PAGED) => {}
             _ => return Err(Truncated),
         }
         let mut meta = read_properties(reader)?;
-        let payload = if matches!(form, FORM_HOME | FORM_HOME_EXPIRING) {
-            meta.home = Home(reader.u64()?);
-            if !meta.home.is_known() || meta.home.0 >> journal::POSITION_BITS != 0 {
+        let payload = if matches!(form, FORM_LOCATION | FORM_LOCATION_EXPIRING) {
+            meta.location = Location(reader.u64()?);
+            if !meta.location.is_known() || meta.location.0 >> journal::POSITION_BITS != 0 {
                 return Err(Truncated);
             }
             let value_bytes = u32::try_from(reader.varint()?).map_err(|_| Truncated)?;
@@ -647,7 +647,7 @@ impl Loader<'_> {
                 kind => Payload::Boxed { value: Box::new(Value::decode_image(kind, image)?), image_bytes: 0 },
             }
         };
-        let deadline = if form == FORM_HOME_EXPIRING { read_expires(reader)? } else { None };
+        let deadline = if form == FORM_LOCATION_EXPIRING { read_expires(reader)? } else { None };
         restore(self.partition, db, key, payload, &meta, deadline);
         self.entry_count += 1;
         Ok(())
@@ -714,7 +714,7 @@ impl Loader<'_> {
     }
 }
 
-/// Reads the properties of a key, without its home.
+/// Reads the properties of a key, without its location.
 fn read_properties(reader: &mut Reader<'_>) -> Result<Meta, Truncated> {
     let version = Version(reader.varint()?);
     let revision = u32::try_from(reader.varint()?).map_err(|_| Truncated)?;
@@ -723,7 +723,7 @@ fn read_properties(reader: &mut Reader<'_>) -> Result<Meta, Truncated> {
     if version > Version::MAX {
         return Err(Truncated);
     }
-    Ok(Meta { version, home: Home::NONE, expires, revision, access, size })
+    Ok(Meta { version, location: Location::NONE, expires, revision, access, size })
 }
 
 /// Appends the rest of a file whose one block holds these entries.

@@ -272,10 +272,10 @@ impl ValueChecksum {
                 _ = rest.try_for_each(|scored| self.add(&[(scored.score + 0.0).to_bits()], &[scored.member]));
                 self.count == set.len()
             }
-            Value::Run(run) => {
-                let mut rest = (self.count..run.count()).map(|index| run.at(index));
+            Value::NameBlock(block) => {
+                let mut rest = (self.count..block.count()).map(|index| block.at(index));
                 _ = rest.try_for_each(|(name, record)| self.add(&[], &[name, record]));
-                self.count == run.count()
+                self.count == block.count()
             }
             Value::Json(text) => self.add_string(text),
             Value::Bloom(filter) => {
@@ -378,8 +378,8 @@ mod tests {
     use super::*;
     use crate::index::entry::{Meta, Payload};
     use base::{PartitionId, SharedBytes};
-    use values::home::Home;
     use values::list::List;
+    use values::location::Location;
     use values::set::Set;
     use values::string::Str;
 
@@ -403,7 +403,7 @@ mod tests {
         let mut partition = Partition::new(PartitionId(0));
         let meta = Meta {
             version: Version(1),
-            home: Home::NONE,
+            location: Location::NONE,
             expires: None,
             revision: 1,
             access: 0,

@@ -13,9 +13,9 @@
 //! |---|---|
 //! | `writes` | puts, changes and deletes an entry |
 //! | `deadlines` | when keys and fields expire |
-//! | `homes` | where the journal holds the values; spills and promotes them |
+//! | `locations` | where the journal holds the values; spills and promotes them |
 //! | `cold`, `window` | keys that are only in the key files: evicts, loads and scans them |
-//! | `changes`, `pass` | what the key files lack, and how that is written |
+//! | `changes`, `writeback` | what the key files lack, and how that is written |
 //! | `saved_access` | the access clocks that a clean restart keeps |
 //! | `pieces`, `conversion` | work on one large value in steps: writing it to a checkpoint, and giving it pages |
 //!
@@ -30,13 +30,13 @@ mod changes;
 mod cold;
 mod conversion;
 mod deadlines;
-mod homes;
-mod pass;
+mod locations;
 mod pieces;
 mod saved_access;
 #[cfg(test)]
 mod tests;
 mod window;
+mod writeback;
 mod writes;
 
 pub(crate) use changes::Mark;
@@ -44,13 +44,13 @@ pub use cold::Lookup;
 pub use conversion::bytes_to_page;
 pub(crate) use conversion::{ConversionStep, STEP_PAGES, evict_all};
 pub use deadlines::{Expiring, has_expired};
-pub(crate) use homes::ImageWriter;
-pub(crate) use pass::PassHost;
-pub use pass::{Pass, Root};
+pub(crate) use locations::ImageWriter;
 pub use pieces::PieceLimits;
 pub(crate) use pieces::{Piece, stays_resident};
 pub use saved_access::SavedAccess;
 pub use window::Window;
+pub(crate) use writeback::WritebackHost;
+pub use writeback::{Root, Writeback};
 pub(crate) use writes::Put;
 pub use writes::Stamp;
 

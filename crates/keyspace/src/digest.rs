@@ -6,7 +6,7 @@
 //! ```
 //!
 //! For tests, and for comparing two nodes with `diff`. Nothing reads the text back. It leaves out what may differ
-//! between equal states: access clocks, homes in the journal, and how a value is kept in memory.
+//! between equal states: access clocks, locations in the journal, and how a value is kept in memory.
 //!
 //! Invariant: keys are sorted within a database, and so are the elements of types that have no order.
 
@@ -118,8 +118,8 @@ fn put_value(out: &mut String, value: &Value) {
         Value::Json(text) => put_quoted(out, text),
         Value::Bloom(filter) => put(out, format_args!("{filter:?}")),
         Value::Queue(queue) => out.push_str(&queue.describe()),
-        Value::Run(run) => {
-            for (name, record) in (0..run.count()).map(|index| run.at(index)) {
+        Value::NameBlock(block) => {
+            for (name, record) in (0..block.count()).map(|index| block.at(index)) {
                 put_quoted(out, name);
                 out.push(' ');
                 put_quoted(out, record);
@@ -155,7 +155,7 @@ mod tests {
     use crate::database::Stamp;
     use base::{PartitionId, Reader, Version};
     use values::effect::{self, Effect};
-    use values::home::Home;
+    use values::location::Location;
 
     fn dump_of(partition: &Partition) -> String {
         let mut fetch = |_: &Spilled| unreachable!("nothing here is spilled");
@@ -164,7 +164,7 @@ mod tests {
 
     fn holding(effects: &[&[u8]]) -> Partition {
         let mut partition = Partition::new(PartitionId(0));
-        let stamp = Stamp { version: Version(1), time: TimeMs(0), home: Home::NONE, access: 0 };
+        let stamp = Stamp { version: Version(1), time: TimeMs(0), location: Location::NONE, access: 0 };
         for bytes in effects {
             let (db, effect) = Effect::decode(&mut Reader::new(bytes)).expect("written here");
             partition.apply(db, &effect, &stamp).expect("applies");

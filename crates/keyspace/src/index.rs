@@ -381,7 +381,7 @@ impl Index {
     }
 
     /// Calls `change` on the entry at `place`. It must not change the entry's size: it may set the version and the
-    /// home, or overwrite the value with one of the same size.
+    /// location, or overwrite the value with one of the same size.
     #[inline]
     pub fn stamp<R>(&mut self, place: Place, change: impl FnOnce(&mut Entry) -> R) -> R {
         // SAFETY: as in `change_value`.

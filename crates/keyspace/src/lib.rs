@@ -48,7 +48,7 @@ pub use tx::{
 };
 pub use values::databases::{BODIES_DB, CATALOG_PARTITION, LIBRARY_DB, LIBRARY_PARTITION, NAMES_DB, PHYSICAL_DB_COUNT};
 pub use values::error::Stop;
-pub use values::home::Home;
 pub use values::limits::{SHARED_BYTES_MIN, STRING_BYTES_MAX};
+pub use values::location::Location;
 pub use values::string::Str;
 pub use values::value::{Kind, Value};

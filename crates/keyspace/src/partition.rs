@@ -13,7 +13,7 @@
 //! | `collection` | the code that all collection types share |
 //! | `expiry` | the deadlines of all databases |
 //! | `blobs`, `job_bodies` | the order of blob names; the files and job bodies that a batch needs or frees |
-//! | `homes`, `loads`, `passes`, `conversion` | have a [`Database`] spill, load, write and page its keys, and count the memory |
+//! | `locations`, `loads`, `writebacks`, `conversion` | have a [`Database`] spill, load, write and page its keys, and count the memory |
 //! | `resident_pages` | how pages leave memory |
 //! | `waiting`, `watching` | blocked commands, and watched keys |
 //! | `release` | how the holder of the lock frees memory |
@@ -34,17 +34,16 @@ mod collection;
 mod conversion;
 mod expiry;
 mod hash;
-mod homes;
 mod inverse;
 mod job_bodies;
 mod list;
 mod loads;
-mod passes;
+mod locations;
+mod name_block;
 mod queue;
 mod release;
 mod repair;
 mod resident_pages;
-mod run;
 mod set;
 mod sorted_set;
 mod stream;
@@ -53,13 +52,14 @@ mod transfer;
 mod undo;
 pub mod waiting;
 pub mod watching;
+mod writebacks;
 
 pub use blobs::Blobs;
 pub use expiry::ExpiredCounts;
-pub use passes::FILED_BYTES_MIN;
 pub use repair::PagingStep;
 pub use resident_pages::{PageCursor, PageStep};
 pub(crate) use undo::UndoMark;
+pub use writebacks::FILED_BYTES_MIN;
 
 use crate::database::{Database, Put, Stamp, has_expired};
 use crate::index::Index;
@@ -76,7 +76,7 @@ use undo::UndoLog;
 use values::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, annotations_db};
 use values::effect::{Applied, Effect};
 use values::hasher::hash_bytes;
-use values::home::Home;
+use values::location::Location;
 use values::pages::{Pager, SegmentPin};
 use values::queue::Added;
 use values::table::Place;
@@ -389,7 +389,7 @@ impl Partition {
                 Applied::default()
             }),
             Effect::Bloom { key, change } => self.change_filter(db, key, *change, stamp)?,
-            Effect::Run { key, change } => self.change_run(db, key, change, stamp),
+            Effect::NameBlock { key, change } => self.change_block(db, key, change, stamp),
             Effect::BlobFiles { kept, dropped } => {
                 self.blobs.file_changes.kept.extend(kept.file_ids());
                 self.blobs.file_changes.dropped.extend(dropped.file_ids());
@@ -510,7 +510,7 @@ impl Partition {
     /// Empties a database, normally in O(1). In a replay the checkpoint may already contain keys from later batches, so
     /// the version of each key is checked.
     fn flush(&mut self, db: u8, stamp: &Stamp) -> Applied {
-        if db == NAMES_DB || (stamp.home != Home::PENDING && self.has_newer(db, stamp)) {
+        if db == NAMES_DB || (stamp.location != Location::PENDING && self.has_newer(db, stamp)) {
             return self.flush_older(db, stamp);
         }
         self.note_flushed(db);
@@ -561,7 +561,8 @@ impl Partition {
 
     /// Sets a key to an entry with exactly this metadata.
     fn insert_entry(&mut self, db: u8, key: &[u8], payload: Payload<'_>, meta: &Meta) {
-        let stamp = Stamp { version: meta.version, time: TimeMs(i64::MIN), home: meta.home, access: meta.access };
+        let stamp =
+            Stamp { version: meta.version, time: TimeMs(i64::MIN), location: meta.location, access: meta.access };
         self.has_queues |= matches!(&payload, Payload::Boxed { value, .. } if value.kind() == Kind::Queue);
         if matches!(&payload, Payload::Boxed { value, .. } if value.is_paged()) {
             self.paged_keys.insert((db, key.into()));

@@ -244,12 +244,12 @@ mod tests {
     use super::*;
     use crate::database::Stamp;
     use base::{TimeMs, Version};
-    use values::home::Home;
+    use values::location::Location;
 
     #[test]
     fn entries_in_both_buckets_of_a_chain_are_prefetched_up_to_the_limit() {
         let (keyspace, mut ahead) = (Keyspace::new(1), LookAhead::default());
-        let stamp = Stamp { version: Version(1), time: TimeMs(0), home: Home::NONE, access: 0 };
+        let stamp = Stamp { version: Version(1), time: TimeMs(0), location: Location::NONE, access: 0 };
         let put = |number: usize| {
             let (key, mut partition) = (number.to_le_bytes(), keyspace.lock(PartitionId(0)));
             let place = partition.put_string(0, &key, None, &[b'v'; 200], &stamp);
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn known_buckets_are_prefetched_without_the_lock() {
         let (keyspace, mut ahead) = (Keyspace::new(1), LookAhead::default());
-        let stamp = Stamp { version: Version(1), time: TimeMs(0), home: Home::NONE, access: 0 };
+        let stamp = Stamp { version: Version(1), time: TimeMs(0), location: Location::NONE, access: 0 };
         let keys = (0..100u64).map(u64::to_le_bytes);
         let mut prefetched = || {
             let mut lines = Vec::new();

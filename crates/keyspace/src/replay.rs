@@ -47,7 +47,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use values::databases::{CATALOG_PARTITION, PHYSICAL_DB_COUNT, TRANSFERS_DB};
 use values::effect::{Effect, TransferId};
 use values::error::ReadError;
-use values::home::Home;
+use values::location::Location;
 use values::pages::is_page_record;
 
 /// The versions that a single node skips after an unclean stop. It exceeds the number of batches that one partition can lose:
@@ -235,7 +235,7 @@ fn replay_locked(
     let mut waiting = Vec::new();
     for (index, (partition, batch)) in locked.iter_mut().zip(batches).enumerate().filter(|(index, _)| admitted[*index])
     {
-        let stamp = Stamp { version: batch.version, time: record.head.time, home: Home(at.pack()), access };
+        let stamp = Stamp { version: batch.version, time: record.head.time, location: Location(at.pack()), access };
         let mut replay = BatchReplay::new(batch.effects, stamp, record.body.len());
         if let Some(id) = replay.run(partition, fetch)? {
             waiting.push((index, replay, id));
@@ -376,7 +376,7 @@ fn lock_all<'k>(
     Ok(batches.iter().map(|batch| keyspace.lock(batch.partition)).collect())
 }
 
-/// Replays a record of images. It changes no value, but becomes the home of each key that has not changed since.
+/// Replays a record of images. It changes no value, but becomes the location of each key that has not changed since.
 fn replay_images(keyspace: &Keyspace, at: Position, record: &Record<'_>) -> Result<(), ReplayError> {
     if keyspace.partition_count() <= record.head.partition.0 {
         return Err(ReplayError::Record);
@@ -385,7 +385,7 @@ fn replay_images(keyspace: &Keyspace, at: Position, record: &Record<'_>) -> Resu
     let mut reader = Reader::new(record.body);
     while !reader.is_empty() {
         let image = Image::decode(&mut reader).map_err(|_| ReplayError::Record)?;
-        partition.db_mut(image.db).rehome(&image, Home(at.pack()));
+        partition.db_mut(image.db).relocate(&image, Location(at.pack()));
     }
     Ok(())
 }

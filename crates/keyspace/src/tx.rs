@@ -103,7 +103,7 @@ use values::databases::{LIBRARY_PARTITION, annotations_db};
 use values::effect;
 use values::effect::{Applied, Effect};
 use values::error::{Stop, read_patiently};
-use values::home::Home;
+use values::location::Location;
 use values::table::Place;
 use values::value::{Kind, Value};
 
@@ -661,7 +661,7 @@ impl<'a> Tx<'a> {
             self.begin_undo(part);
         }
         let version = self.parts[part].guard.version().next();
-        Stamp { version, time: self.expiry_cutoff, home: Home::PENDING, access }
+        Stamp { version, time: self.expiry_cutoff, location: Location::PENDING, access }
     }
 
     /// The access clock of a changed key under LFU policies: a write counts as an access, and does not reset the

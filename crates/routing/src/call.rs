@@ -19,7 +19,7 @@ use super::ticket::{Horizon, Ticket};
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated, Version};
 use engine::level::Level;
-use engine::messages::lent::LentSubscriptions;
+use engine::messages::copied::CopiedSubscriptions;
 use engine::run::Resolved;
 use keyspace::Share;
 use std::sync::Arc;
@@ -150,7 +150,7 @@ pub struct Call {
     /// The commands belong to a transaction over several shards.
     pub step: Option<Box<Step>>,
     /// The client's subscriptions, for a transaction that changes them.
-    pub subscriptions: Option<Arc<LentSubscriptions>>,
+    pub subscriptions: Option<Arc<CopiedSubscriptions>>,
     /// See [`Session::probes`](engine::Session::probes).
     pub probes: bool,
     /// How long its blocking command has waited in earlier calls. Not zero only with the feature `receipts`.
@@ -386,8 +386,9 @@ impl Call {
         };
         let s3_request = (flags & HAS_S3_REQUEST != 0).then(|| S3Context::read(&mut reader)).transpose()?;
         let step = (flags & HAS_STEP != 0).then(|| Step::read(&mut reader).map(Box::new)).transpose()?;
-        let subscriptions =
-            (flags & HAS_SUBSCRIPTIONS != 0).then(|| LentSubscriptions::read(&mut reader).map(Arc::new)).transpose()?;
+        let subscriptions = (flags & HAS_SUBSCRIPTIONS != 0)
+            .then(|| CopiedSubscriptions::read(&mut reader).map(Arc::new))
+            .transpose()?;
         let waited_ms = if flags & HAS_WAITED == 0 { 0 } else { reader.varint()? };
         let first_message = if flags & HAS_MESSAGES == 0 { 0 } else { reader.varint()? };
         let head_bytes = bytes.len() - reader.rest().len();

@@ -33,7 +33,7 @@ pub fn runs_here(resolved: &Resolved) -> bool {
     is_local(resolved) && Site::of(resolved) != Site::Leader && Placement::of(resolved) != Placement::NodeReport
 }
 
-/// Whether the leader does not even get a queued command. It runs those on subscriptions with a [copy](engine::messages::lent).
+/// Whether the leader does not even get a queued command. It runs those on subscriptions with a [copy](engine::messages::copied).
 pub fn is_left_here(resolved: &Resolved) -> bool {
     runs_here(resolved) && !changes_subscriptions(resolved.spec)
 }

@@ -246,7 +246,7 @@ impl Listener for EventPublisher {
         self.clients.channels().relay().is_some_and(Listener::journals_notices)
     }
 
-    fn note(&self, record: RecordId, interests: Interests, notices: &[Notice]) -> Option<Vec<u8>> {
-        self.clients.channels().relay()?.note(record, interests, notices)
+    fn to_journal(&self, record: RecordId, interests: Interests, notices: &[Notice]) -> Option<Vec<u8>> {
+        self.clients.channels().relay()?.to_journal(record, interests, notices)
     }
 }

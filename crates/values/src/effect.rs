@@ -27,8 +27,8 @@ mod document;
 mod gathered;
 mod hash;
 mod list;
+pub mod name_block;
 pub mod queue;
-pub mod run;
 mod set;
 pub mod sorted_set;
 pub mod stream;
@@ -42,8 +42,8 @@ pub use list::{ListChange, put_list_insert, put_list_push, put_list_remove, put_
 pub use set::{SetChange, put_set_add, put_set_remove};
 pub use transfer::{TransferId, put_transfer_in, put_transfer_out};
 
+use self::name_block::NameBlockChange;
 use self::queue::QueueChange;
-use self::run::RunChange;
 use self::sorted_set::SortedSetChange;
 use self::stream::StreamChange;
 use crate::databases::{CATALOG_DB, LIBRARY_DB, NAMES_DB, PHYSICAL_DB_COUNT};
@@ -171,12 +171,12 @@ pub enum Effect<'a> {
         /// How.
         change: FilterChange<'a>,
     },
-    /// Names in a run change.
-    Run {
-        /// The run's key.
+    /// Names in a block change.
+    NameBlock {
+        /// The block's key.
         key: &'a [u8],
         /// How.
-        change: RunChange<'a>,
+        change: NameBlockChange<'a>,
     },
     /// The value of a key is stored as a transfer.
     TransferOut {
@@ -280,12 +280,12 @@ impl<'a> Effect<'a> {
             | Effect::Bloom { key, .. }
             | Effect::TransferOut { key, .. }
             | Effect::TransferIn { key, .. }
-            | Effect::Run { key, .. } => Some(key),
+            | Effect::NameBlock { key, .. } => Some(key),
             Effect::BlobFiles { .. } | Effect::Receipt(_) | Effect::FlushDb | Effect::SwapDbs { .. } => None,
         }
     }
 
-    /// Whether it holds the key's whole value, so that its record is the value's home.
+    /// Whether it holds the key's whole value, so that its record is the value's location.
     #[inline]
     pub fn is_put(&self) -> bool {
         matches!(self, Effect::PutString { .. } | Effect::PutImage { .. })
@@ -363,11 +363,11 @@ impl<'a> Effect<'a> {
             t if queue::TAGS.contains(&t) => {
                 Effect::Queue { key: reader.bytes()?, change: QueueChange::decode(t, reader)? }
             }
-            t if run::TAGS.contains(&t) && db == NAMES_DB => {
-                Effect::Run { key: reader.bytes()?, change: RunChange::decode(t, reader)? }
+            t if name_block::TAGS.contains(&t) && db == NAMES_DB => {
+                Effect::NameBlock { key: reader.bytes()?, change: NameBlockChange::decode(t, reader)? }
             }
-            run::BLOB_FILES if db == NAMES_DB => {
-                Effect::BlobFiles { kept: run::read_ids(reader)?, dropped: run::read_ids(reader)? }
+            name_block::BLOB_FILES if db == NAMES_DB => {
+                Effect::BlobFiles { kept: name_block::read_ids(reader)?, dropped: name_block::read_ids(reader)? }
             }
             t if t == Tag::Revise as u8 => Effect::Revise { key: reader.bytes()?, revision: read_revision(reader)? },
             t if t == Tag::Receipt as u8 && db == CATALOG_DB => Effect::Receipt(reader.bytes()?),
@@ -567,7 +567,7 @@ mod tests {
         all.extend(sorted_set::tests::one_of_each());
         all.extend(stream::one_of_each());
         all.extend(queue::one_of_each());
-        all.extend(run::one_of_each());
+        all.extend(name_block::one_of_each());
         all.extend(transfer::one_of_each());
         all
     }

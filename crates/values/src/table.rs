@@ -502,7 +502,7 @@ impl Table {
         let old = self.main_count - (1 << level);
         self.main.push();
         self.set_main_count(self.main_count + 1);
-        self.rehome(old, hash_of);
+        self.relocate(old, hash_of);
     }
 
     fn fold(&mut self, hash_of: impl Fn(u64) -> u64) {
@@ -518,7 +518,7 @@ impl Table {
         }
     }
 
-    fn rehome(&mut self, index: usize, hash_of: impl Fn(u64) -> u64) {
+    fn relocate(&mut self, index: usize, hash_of: impl Fn(u64) -> u64) {
         let mut moved = [0u64; 4 * BUCKET_SLOTS];
         let mut more: Vec<u64> = Vec::new(); // Only a chain of five buckets or more gets here.
         let mut moved_count = 0;

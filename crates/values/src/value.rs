@@ -7,8 +7,8 @@ mod paged;
 use crate::bloom_filter::BloomFilter;
 use crate::hash::Hash;
 use crate::list::List;
+use crate::name_block::NameBlock;
 use crate::queue::Queue;
-use crate::run::Run;
 use crate::set::Set;
 use crate::sorted_set::SortedSet;
 use crate::stream::Stream;
@@ -38,7 +38,7 @@ pub enum Kind {
     /// Jobs for workers.
     Queue = 6,
     /// Names of blobs. Clients never see a key of this type.
-    Run = 7,
+    NameBlock = 7,
     /// A JSON document.
     Json = 8,
     /// A Bloom filter.
@@ -56,7 +56,7 @@ impl Kind {
             Kind::SortedSet => "zset",
             Kind::Stream => "stream",
             Kind::Queue => "queue",
-            Kind::Run => "run",
+            Kind::NameBlock => "run",
             Kind::Json => "ReJSON-RL",
             Kind::Bloom => "MBbloom--",
         }
@@ -72,7 +72,7 @@ impl Kind {
             4 => Some(Kind::SortedSet),
             5 => Some(Kind::Stream),
             6 => Some(Kind::Queue),
-            7 => Some(Kind::Run),
+            7 => Some(Kind::NameBlock),
             8 => Some(Kind::Json),
             9 => Some(Kind::Bloom),
             _ => None,
@@ -106,7 +106,7 @@ pub enum Value {
     /// A queue.
     Queue(Box<Queue>),
     /// Names of blobs.
-    Run(Box<Run>),
+    NameBlock(Box<NameBlock>),
     /// The text of a JSON document.
     Json(Box<[u8]>),
     /// A Bloom filter.
@@ -128,7 +128,7 @@ impl Value {
             | Value::List(_)
             | Value::Stream(_)
             | Value::Queue(_)
-            | Value::Run(_)
+            | Value::NameBlock(_)
             | Value::Json(_)
             | Value::Bloom(_) => Within::Elsewhere,
         }
@@ -144,7 +144,7 @@ impl Value {
             Kind::SortedSet => Value::SortedSet(SortedSet::new()),
             Kind::Stream => Value::Stream(Box::default()),
             Kind::Queue => Value::Queue(Box::default()),
-            Kind::Run => Value::Run(Box::default()),
+            Kind::NameBlock => Value::NameBlock(Box::default()),
             Kind::Json => Value::Json(Box::default()),
             Kind::Bloom => Value::Bloom(Box::default()),
         }
@@ -160,7 +160,7 @@ impl Value {
             Value::List(list) => list.cheap_copy().map(Value::List),
             Value::Bloom(filter) => self.is_paged().then(|| Value::Bloom(filter.clone())),
             Value::PagedBytes(string) => Some(Value::PagedBytes(string.clone())),
-            Value::Run(run) => Some(Value::Run(run.clone())),
+            Value::NameBlock(block) => Some(Value::NameBlock(block.clone())),
             Value::Json(text) => (text.len() <= COPIED_JSON_BYTES_MAX).then(|| Value::Json(text.clone())),
             Value::Bytes(_) | Value::Stream(_) | Value::Queue(_) => None,
         }
@@ -176,7 +176,7 @@ impl Value {
             Value::SortedSet(_) => Kind::SortedSet,
             Value::Stream(_) => Kind::Stream,
             Value::Queue(_) => Kind::Queue,
-            Value::Run(_) => Kind::Run,
+            Value::NameBlock(_) => Kind::NameBlock,
             Value::Json(_) => Kind::Json,
             Value::Bloom(_) => Kind::Bloom,
         }
@@ -195,7 +195,7 @@ impl Value {
                 Value::SortedSet(set) => set.bytes(),
                 Value::Stream(stream) => stream.bytes(),
                 Value::Queue(queue) => queue.heap_bytes(),
-                Value::Run(run) => run.heap_bytes(),
+                Value::NameBlock(block) => block.heap_bytes(),
                 Value::Json(text) => text.len(),
                 Value::Bloom(filter) => filter.heap_bytes(),
             }
@@ -210,7 +210,7 @@ impl Value {
     /// Number of parts that are freed one by one; 1 for a string.
     pub fn element_count(&self) -> usize {
         match self {
-            Value::Bytes(_) | Value::Run(_) | Value::Json(_) => 1,
+            Value::Bytes(_) | Value::NameBlock(_) | Value::Json(_) => 1,
             Value::PagedBytes(string) => string.pages.page_count(),
             Value::Bloom(filter) => filter.block_count(),
             Value::Hash(hash) => hash.len(),
@@ -228,7 +228,7 @@ impl Value {
             Value::Bytes(_) | Value::PagedBytes(_) | Value::Stream(_) | Value::Json(_) => false,
             Value::Bloom(filter) => filter.block_count() == 0,
             Value::Queue(queue) => queue.is_blank(),
-            Value::Run(run) => run.is_empty(),
+            Value::NameBlock(block) => block.is_empty(),
             Value::Hash(hash) => hash.is_empty(),
             Value::List(list) => list.is_empty(),
             Value::Set(set) => set.is_empty(),
@@ -247,7 +247,7 @@ impl Value {
             Value::SortedSet(set) => set.encode(out),
             Value::Stream(stream) => stream.encode(out),
             Value::Queue(queue) => queue.encode(out),
-            Value::Run(run) => out.extend_from_slice(run.image()),
+            Value::NameBlock(block) => out.extend_from_slice(block.image()),
             Value::Json(text) => out.extend_from_slice(text),
             Value::Bloom(filter) => filter.encode(out),
         }
@@ -266,7 +266,7 @@ impl Value {
             Kind::SortedSet => Value::SortedSet(SortedSet::decode(image).map_err(|_| Truncated)?),
             Kind::Stream => Value::Stream(Box::new(Stream::decode(image)?)),
             Kind::Queue => Value::Queue(Box::new(Queue::decode(image)?)),
-            Kind::Run => Value::Run(Box::new(Run::decode(image)?)),
+            Kind::NameBlock => Value::NameBlock(Box::new(NameBlock::decode(image)?)),
             Kind::Json => Value::Json(image.into()),
             Kind::Bloom => Value::Bloom(Box::new(BloomFilter::decode(image)?)),
         })

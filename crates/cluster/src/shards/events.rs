@@ -176,9 +176,9 @@ impl Listener for Relay {
         self.server.upgrade().is_some_and(|server| server.has_failover())
     }
 
-    fn note(&self, record: RecordId, interests: Interests, notices: &[Notice]) -> Option<Vec<u8>> {
+    fn to_journal(&self, record: RecordId, interests: Interests, notices: &[Notice]) -> Option<Vec<u8>> {
         let server = self.server.upgrade().filter(|server| server.has_failover())?;
-        self.outbox.note(&server, record, interests, notices)
+        self.outbox.to_journal(&server, record, interests, notices)
     }
 
     fn on_commit(&self, report: &CommitReport<'_>) {

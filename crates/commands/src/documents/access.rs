@@ -15,7 +15,7 @@ use keyspace::{Event, Kind};
 use std::collections::BTreeSet;
 use wire::reply::Reply;
 
-/// A document up to this size is journaled whole. That record is its home, so spilling and checkpoints need not write it again.
+/// A document up to this size is journaled whole. That record is its location, so spilling and checkpoints need not write it again.
 const WHOLE_BYTES_MAX: usize = 4 << 10;
 /// What a splice takes in the journal, apart from its new bytes.
 const SPLICE_FRAME_BYTES: usize = 12;

@@ -305,7 +305,7 @@ impl Findings {
     /// Requests the spilled values that are needed for an entry.
     fn want(&self, look: &Look<'_>, entry: &EntryRef<'_>, wanted: &mut Vec<Spilled>) {
         match (self, entry.kind()) {
-            (_, Kind::List | Kind::Stream | Kind::Queue | Kind::Run | Kind::Json | Kind::Bloom)
+            (_, Kind::List | Kind::Stream | Kind::Queue | Kind::NameBlock | Kind::Json | Kind::Bloom)
             | (Findings::Tables(_), Kind::String) => {}
             (Findings::Tables(_), _) => look.want_value(entry, wanted),
             (Findings::Items(page), Kind::String) => {
@@ -554,7 +554,7 @@ impl Page {
             Kind::Hash | Kind::Set | Kind::SortedSet => {
                 element = self.walk_table(look, entry, after.and_then(|after| after.element).as_ref());
             }
-            Kind::String | Kind::List | Kind::Stream | Kind::Queue | Kind::Run | Kind::Json | Kind::Bloom => {}
+            Kind::String | Kind::List | Kind::Stream | Kind::Queue | Kind::NameBlock | Kind::Json | Kind::Bloom => {}
         }
         if self.last.is_some() && count < self.items.len() {
             self.last = Some(Cursor { db, key: entry.key().to_vec(), element });
@@ -767,7 +767,7 @@ impl Totals {
         let plus = |sum: &mut (i64, i64), (count, bytes)| *sum = (sum.0 + count, sum.1 + bytes);
         match entry.kind() {
             Kind::String => plus(&mut self.pairs, (1, (entry.key().len() + entry.value_bytes()) as i64)),
-            Kind::List | Kind::Stream | Kind::Queue | Kind::Run | Kind::Json | Kind::Bloom => {}
+            Kind::List | Kind::Stream | Kind::Queue | Kind::NameBlock | Kind::Json | Kind::Bloom => {}
             kind => {
                 let (count, bytes) = measure(entry).expect("a table that was asked for is in memory");
                 if kind == Kind::Hash {

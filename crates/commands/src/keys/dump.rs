@@ -151,7 +151,7 @@ pub(super) fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
         Stored::Boxed(Value::Stream(stream)) => crate::streams::dump::dump(&mut out, stream),
         Stored::Boxed(Value::Json(text)) => rdb::dump_json(&mut out, text),
         Stored::Boxed(Value::Bloom(filter)) => rdb::dump_bloom(&mut out, &filter.to_filter()),
-        Stored::Boxed(Value::Queue(_) | Value::Run(_)) => return None,
+        Stored::Boxed(Value::Queue(_) | Value::NameBlock(_)) => return None,
         Stored::Spilled => unreachable!("the transaction fetched the value"),
     }
     Some(out)

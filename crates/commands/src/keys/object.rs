@@ -172,7 +172,7 @@ fn encoding(call: &mut Call<'_>) -> Result<Flow, Error> {
             (Kind::SortedSet, _) => sorted_set_encoding(call)?,
             (Kind::Stream, _) => "stream",
             (Kind::Queue, _) => "queue",
-            (Kind::Run, _) => unreachable!("clients see no key of this type"),
+            (Kind::NameBlock, _) => unreachable!("clients see no key of this type"),
         };
         call.reply.bulk(name.as_bytes());
         Ok(())

@@ -406,13 +406,13 @@ mod tests {
     }
 
     use keyspace::database::Stamp;
-    use keyspace::{Home, Keyspace};
+    use keyspace::{Keyspace, Location};
     use std::collections::BTreeSet;
 
     fn put(keyspace: &Keyspace, number: u32) {
         let key = number.to_string();
         let id = keyspace.partition_of(key.as_bytes());
-        let stamp = Stamp { version: base::Version(1), time: TimeMs(0), home: Home::NONE, access: 0 };
+        let stamp = Stamp { version: base::Version(1), time: TimeMs(0), location: Location::NONE, access: 0 };
         keyspace.lock(id).put_string(0, key.as_bytes(), None, b"value", &stamp);
     }
 

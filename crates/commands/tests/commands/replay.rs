@@ -115,7 +115,7 @@ pub fn check(node: &Node) -> Result<(), TestCaseError> {
     prop_assert!(again == live, "{}", first_difference(&live, &again));
     prop_assert!(queues_are_found(node) && queues_are_found(&replayed), "{}", live);
     replayed.spill_all();
-    prop_assert!(replayed.dump() == live, "a replayed home\n{}", first_difference(&live, &replayed.dump()));
+    prop_assert!(replayed.dump() == live, "a replayed location\n{}", first_difference(&live, &replayed.dump()));
     let refused = |name: &[u8], error: &engine::Error| panic!("{}: {}", name.escape_ascii(), error.reply());
     libraries::open(&replayed.keyspace, &replayed.journal, &replayed.host, refused).expect("the journal has it");
     prop_assert_eq!(catalog(&replayed), catalog(node));

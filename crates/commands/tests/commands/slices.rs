@@ -139,7 +139,7 @@ const CHANGES: &[&[&str]] = &[
     &["DEL set", "DEL hash", "DEL list", "DEL zset", "SADD set a", "HSET hash a b", "RPUSH list a", "ZADD zset 1 a"],
 ];
 
-/// Gives every value a home in the journal, and leaves it there.
+/// Gives every value a location in the journal, and leaves it there.
 fn spill(node: &Node) {
     for id in node.keyspace.ids() {
         let mut partition = node.keyspace.lock(id);
@@ -149,7 +149,7 @@ fn spill(node: &Node) {
             for key in keys {
                 let place = partition.find(db, &key).expect("it was just seen");
                 if !matches!(partition.index(db).entry(place).stored(), Stored::Spilled) {
-                    partition.write_home(db, place, &node.journal, node.clock.wall_ms());
+                    partition.write_location(db, place, &node.journal, node.clock.wall_ms());
                 }
             }
         }

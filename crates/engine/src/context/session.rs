@@ -149,7 +149,7 @@ pub struct Session {
     /// Number of channels and patterns it has subscribed to.
     pub subscription_count: usize,
     /// In a call, the subscriptions that its client has on another node.
-    pub lent_subscriptions: Option<Box<crate::messages::lent::LentSubscriptions>>,
+    pub copied_subscriptions: Option<Box<crate::messages::copied::CopiedSubscriptions>>,
     /// It has published or changed subscriptions, and its replies must wait until other nodes know that.
     pub has_unsent_messages: bool,
     /// The [number](keyspace::shard::events::Message::number) of the message that the current command publishes.
@@ -246,7 +246,7 @@ impl Session {
             handoff: None,
             monitors: false,
             subscription_count: 0,
-            lent_subscriptions: None,
+            copied_subscriptions: None,
             has_unsent_messages: false,
             message_number: 0,
             suspended_channels: Vec::new(),

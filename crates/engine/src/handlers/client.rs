@@ -386,8 +386,8 @@ fn unblock(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn info(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut text = Vec::new();
     if let Some(mut view) = call.host.clients().view(call.session.id) {
-        if let Some(lent) = &call.session.lent_subscriptions {
-            view.subscriptions = lent.current.counts();
+        if let Some(copied) = &call.session.copied_subscriptions {
+            view.subscriptions = copied.current.counts();
         }
         put_line(call.table, &view, &mut text);
     }

@@ -209,9 +209,9 @@ fn ssubscribe(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn subscribe_all(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) -> Result<Flow, Error> {
-    if call.session.lent_subscriptions.is_some() {
+    if call.session.copied_subscriptions.is_some() {
         for name in call.args.skip(1).iter() {
-            let counts = change_lent(call, kind, |names| _ = names.insert(name.into()));
+            let counts = change_copied(call, kind, |names| _ = names.insert(name.into()));
             answer(call, word, Some(name), kind, counts);
         }
         return Ok(Flow::Done);
@@ -243,8 +243,8 @@ fn sunsubscribe(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn unsubscribe_all(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) -> Result<Flow, Error> {
-    if call.session.lent_subscriptions.is_some() {
-        unsubscribe_lent(call, kind, word);
+    if call.session.copied_subscriptions.is_some() {
+        unsubscribe_copied(call, kind, word);
         return Ok(Flow::Done);
     }
     let (channels, id) = (call.host.channels(), call.session.id);
@@ -266,30 +266,30 @@ fn unsubscribe_all(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) -> Resul
     Ok(Flow::Unsubscribed)
 }
 
-/// Changes the lent subscriptions of one kind, and returns their counts.
-fn change_lent(
+/// Changes the copied subscriptions of one kind, and returns their counts.
+fn change_copied(
     call: &mut Call<'_>,
     kind: ChannelKind,
     change: impl FnOnce(&mut BTreeSet<Arc<[u8]>>),
 ) -> SubscriptionCounts {
-    let lent = call.session.lent_subscriptions.as_mut().expect("the caller has checked that");
-    change(lent.current.names(kind));
-    lent.current.counts()
+    let copied = call.session.copied_subscriptions.as_mut().expect("the caller has checked that");
+    change(copied.current.names(kind));
+    copied.current.counts()
 }
 
-fn unsubscribe_lent(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) {
+fn unsubscribe_copied(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) {
     let mut ending: Vec<Arc<[u8]>> = call.args.skip(1).iter().map(Arc::from).collect();
     let is_all = ending.is_empty();
-    let counts = change_lent(call, kind, |names| ending.extend(names.iter().take_while(|_| is_all).cloned()));
+    let counts = change_copied(call, kind, |names| ending.extend(names.iter().take_while(|_| is_all).cloned()));
     if ending.is_empty() {
         answer(call, word, None, kind, counts);
     }
     for name in &ending {
-        let counts = change_lent(call, kind, |names| _ = names.remove(name));
+        let counts = change_copied(call, kind, |names| _ = names.remove(name));
         answer(call, word, Some(name), kind, counts);
     }
-    if let Some(lent) = call.session.lent_subscriptions.as_ref().filter(|lent| lent.token != 0) {
-        call.tx.notify_unsubscribed(call.session.id, lent.token);
+    if let Some(copied) = call.session.copied_subscriptions.as_ref().filter(|copied| copied.token != 0) {
+        call.tx.notify_unsubscribed(call.session.id, copied.token);
     }
 }
 
@@ -320,10 +320,10 @@ fn publish_to(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     let remote_count = if has_remote(call, kind) { channels.remote().receiver_count(kind, channel) } else { 0 };
     let mut receiver_count = channels.receiver_count(kind, channel) + remote_count;
     let mut has_receivers = receiver_count > 0;
-    if let Some(lent) = &call.session.lent_subscriptions {
+    if let Some(copied) = &call.session.copied_subscriptions {
         // The client may have disconnected, so the subscriptions that end could be mistaken for those of others.
-        has_receivers = lent.remaining.receiver_count(kind, channel) < receiver_count;
-        receiver_count = lent.receiver_count(kind, channel, receiver_count);
+        has_receivers = copied.remaining.receiver_count(kind, channel) < receiver_count;
+        receiver_count = copied.receiver_count(kind, channel, receiver_count);
     }
     // Other shards relay a message in any case, because they may not know its subscribers.
     if has_receivers || receiver_count > 0 || !is_main || channels.remote().has_uncounted() {
@@ -376,9 +376,9 @@ fn subscribed_names(call: &Call<'_>, kind: ChannelKind, glob: Option<&[u8]>) -> 
     let mut names = call.host.channels().names(kind, glob);
     if shows_remote(call, kind) {
         call.host.channels().remote().add_names(kind, glob, &mut names);
-        if let Some(lent) = &call.session.lent_subscriptions {
+        if let Some(copied) = &call.session.copied_subscriptions {
             let fits = |name: &[u8]| glob.is_none_or(|glob| glob_matches(glob, name, Case::Sensitive));
-            let added = lent.current.without(&lent.counted).filter(|(other, name)| *other == kind && fits(name));
+            let added = copied.current.without(&copied.counted).filter(|(other, name)| *other == kind && fits(name));
             names.extend(added.map(|(_, name)| Arc::clone(name)));
             names.sort_unstable();
             names.dedup();
@@ -396,7 +396,7 @@ fn wrong_subcommand(call: &Call<'_>) -> Error {
 fn number_of_patterns(call: &mut Call<'_>) -> Result<Flow, Error> {
     let kind = ChannelKind::Pattern;
     let count = if has_remote(call, kind)
-        && (call.host.channels().remote().has_nodes() || call.session.lent_subscriptions.is_some())
+        && (call.host.channels().remote().has_nodes() || call.session.copied_subscriptions.is_some())
     {
         subscribed_names(call, kind, None).len()
     } else {
@@ -424,5 +424,5 @@ fn number_of_subscribers(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow,
 pub(crate) fn subscribers_of(call: &Call<'_>, kind: ChannelKind, name: &[u8]) -> usize {
     let channels = call.host.channels();
     let count = channels.subscribers_of(kind, name) + channels.remote().subscribers_of(kind, name);
-    call.session.lent_subscriptions.as_ref().map_or(count, |lent| lent.subscribers_of(kind, name, count))
+    call.session.copied_subscriptions.as_ref().map_or(count, |copied| copied.subscribers_of(kind, name, count))
 }

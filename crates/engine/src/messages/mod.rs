@@ -4,12 +4,12 @@
 //! |----------------------|----------------------------------------------|
 //! | `channels.rs`        | which connection subscribed to which channel |
 //! | `remote.rs`          | the subscription counts of other nodes       |
-//! | `lent.rs`            | those of another node's client, in a transaction |
+//! | `copied.rs`            | those of another node's client, in a transaction |
 //! | `tracking.rs`        | which connection cached which key            |
 //! | `bucket_listeners.rs` | clients that get the events of buckets as a stream |
 
 pub mod bucket_listeners;
 pub mod channels;
-pub mod lent;
+pub mod copied;
 pub mod remote;
 pub mod tracking;

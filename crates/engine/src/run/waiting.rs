@@ -140,7 +140,7 @@ fn rerun(engine: Engine<'_>, waiter: &Arc<Waiter>, moment: &Moment, scratch: &mu
     scratch.apart.want(wants_apart);
     match ran {
         Ran::Retry(Retry::Fetch(wanted), _) => Rerun::Spilled(wanted),
-        Ran::Retry(Retry::AwaitLocks(keys, Mode::Pass), _) => Rerun::Locked(keys),
+        Ran::Retry(Retry::AwaitLocks(keys, Mode::Shared), _) => Rerun::Locked(keys),
         Ran::Done { flow: Flow::Await(_), .. } | Ran::Retry(..) => Rerun::Nothing,
         Ran::Queued => unreachable!("who waits is in no transaction"),
         Ran::Done { revealed, verdict, .. } => {

@@ -123,11 +123,11 @@ fn ensure_served(
     };
     if locks.is_used() {
         if is_wide {
-            return Err(Retry::AwaitLocks(KeySet::default(), Mode::WidePass));
+            return Err(Retry::AwaitLocks(KeySet::default(), Mode::SharedAll));
         }
         let keys = only_slot.is_none_or(|slot| locks.has_slot(slot)).then(&keys);
         if let Some(keys) = keys.filter(|keys| locks.has_any(keys)) {
-            return Err(Retry::AwaitLocks(keys, Mode::Pass));
+            return Err(Retry::AwaitLocks(keys, Mode::Shared));
         }
     }
     if share.is_spread && flags.is_held() {

@@ -4,7 +4,7 @@ use crate::database::Stamp;
 use crate::partition::Partition;
 use base::{PartitionId, Reader, TimeMs, Truncated, Version};
 use values::effect::{Effect, HashChange, NAMELESS};
-use values::home::Home;
+use values::location::Location;
 use values::value::{Kind, Value};
 
 /// A value that is built from its pieces.
@@ -21,7 +21,7 @@ impl Assembly {
     /// # Errors
     /// Values of this kind are not written in pieces.
     pub(super) fn new(kind: Kind) -> Result<Assembly, Truncated> {
-        if matches!(kind, Kind::String | Kind::Json | Kind::Run) {
+        if matches!(kind, Kind::String | Kind::Json | Kind::NameBlock) {
             return Err(Truncated);
         }
         let mut assembly = Assembly { kind, scratch: Box::new(Partition::new(PartitionId(0))), counted_bytes: 0 };
@@ -48,7 +48,7 @@ impl Assembly {
     }
 
     fn stamp() -> Stamp {
-        Stamp { version: Version(1), time: TimeMs(i64::MIN), home: Home::NONE, access: 0 }
+        Stamp { version: Version(1), time: TimeMs(i64::MIN), location: Location::NONE, access: 0 }
     }
 
     /// Adds the next piece.

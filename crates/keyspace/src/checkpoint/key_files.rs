@@ -60,7 +60,7 @@ fn load_all(order: &Keyed, files: &[Arc<KeyFile>], db: u8, partition: &mut Parti
     while let Some(merged) = merge.next_entry()? {
         if let Some(entry) = merged.entry()? {
             let payload = entry.payload().map_err(|_| merged.malformed())?;
-            let deadline = entry.fields.filter(|_| entry.meta.home.is_known());
+            let deadline = entry.fields.filter(|_| entry.meta.location.is_known());
             restore(partition, db, entry.key, payload, &entry.meta, deadline);
             count += 1;
         }

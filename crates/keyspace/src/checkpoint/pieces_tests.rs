@@ -18,8 +18,8 @@ use values::effect::{
     Effect, put_delete, put_expire, put_hash_delete, put_hash_expire, put_hash_set, put_image, put_set_add,
     put_set_remove, queue as queue_effects, sorted_set as scored_effects,
 };
-use values::home::Home;
 use values::list::End;
+use values::location::Location;
 use values::queue::{Failure, JobNumber, JobOptions, JobState, NewJob, Outcome, Repeat, Settings};
 use values::stream::Progress;
 use values::stream::StreamId;
@@ -58,7 +58,7 @@ impl Live {
     }
 
     fn stamp(version: Version) -> Stamp {
-        Stamp { version, time: TimeMs(5), home: Home::NONE, access: 0 }
+        Stamp { version, time: TimeMs(5), location: Location::NONE, access: 0 }
     }
 
     fn commit(&mut self, body: Vec<u8>) {
@@ -151,7 +151,7 @@ impl Live {
                 Kind::Stream => self.change_stream(&mut out),
                 Kind::Queue => self.change_queue(&mut out),
                 Kind::Bloom => self.add_items(20, &mut out),
-                Kind::String | Kind::Json | Kind::Run => unreachable!("not in pieces"),
+                Kind::String | Kind::Json | Kind::NameBlock => unreachable!("not in pieces"),
             },
         }
         if !out.is_empty() {

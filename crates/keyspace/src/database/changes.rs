@@ -1,15 +1,15 @@
 //! What the [key files](crate::key_file) of a database lack.
 //!
-//! A write costs nothing here: an entry has changed if its version or its home is newer than the start of the last pass. Only a
-//! key whose entry cannot show that gets a *note*, above all one that was removed. If the notes become too many while no key is
-//! cold, the files are given up, and the next pass writes the whole database.
+//! A write costs nothing here: an entry has changed if its version or its location is newer than the start of the last writeback. Only a
+//! key whose entry cannot show that is listed as *dirty*, above all one that was removed. If the dirty keys become too many while no key is
+//! cold, the files are given up, and the next writeback writes the whole database.
 //!
 //! A key's access clock is not a change, so a file has that of its last write or `TOUCH`. A clean stop saves the
 //! clocks separately (`saved_access.rs`).
 //!
 //! Invariants:
-//! - An entry that is neither newer than the mark, nor noted, nor paged is in the files as it is in memory, with the same home.
-//! - `cold` has the totals of the keys that the files have, and that are neither in the index nor noted.
+//! - An entry that is neither newer than the mark, nor dirty, nor paged is in the files as it is in memory, with the same location.
+//! - `cold` has the totals of the keys that the files have, and that are neither in the index nor dirty.
 
 use super::{Database, SavedAccess};
 use crate::index::Index;
@@ -20,16 +20,16 @@ use base::{TimeMs, Version};
 use journal::Position;
 use std::sync::Arc;
 use values::hasher::hash_bytes;
-use values::home::Home;
+use values::location::Location;
 use values::value::Kind;
 
-/// While no key is cold, there may be one note for so many keys, and `NOTE_COUNT_MIN` more.
-const KEYS_PER_NOTE: usize = 8;
-const NOTE_COUNT_MIN: usize = 32;
+/// While no key is cold, there may be one dirty key for so many keys, and `DIRTY_COUNT_MIN` more.
+const KEYS_PER_DIRTY_KEY: usize = 8;
+const DIRTY_COUNT_MIN: usize = 32;
 /// So many entries of a database are read to estimate how many have changed.
 const SAMPLE_COUNT: u64 = 256;
 
-/// The start of a pass.
+/// The start of a writeback.
 #[derive(Clone, Copy)]
 pub(crate) struct Mark {
     pub version: Version,
@@ -40,38 +40,38 @@ impl Mark {
     /// Whether the entry was written or moved since.
     #[inline]
     pub fn precedes(self, entry: &Entry) -> bool {
-        self.version < entry.version() || self.precedes_home(entry.home())
+        self.version < entry.version() || self.precedes_location(entry.location())
     }
 
     #[inline]
-    fn precedes_home(self, home: Home) -> bool {
-        home.is_known() && self.start <= Position::unpack(home.0)
+    fn precedes_location(self, location: Location) -> bool {
+        location.is_known() && self.start <= Position::unpack(location.0)
     }
 }
 
-/// What the files have under a key that is noted.
+/// What the files have under a key that is dirty.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Note {
+pub(super) enum DirtyState {
     /// Perhaps an entry that no longer counts.
     Stale,
     /// No entry.
     Absent,
-    /// As `Stale`, until the running pass ends. It has written the key as it is.
+    /// As `Stale`, until the running writeback ends. It has written the key as it is.
     Written,
     /// The same for a key that it has replaced with a marker, because the root has it.
     Held,
 }
 
-impl Note {
-    /// A note is an entry without a value, whose access clock has its state.
-    pub fn of(access: u32) -> Note {
-        [Note::Stale, Note::Absent, Note::Written, Note::Held][access as usize]
+impl DirtyState {
+    /// A dirty key is an entry without a value, whose access clock has its state.
+    pub fn of(access: u32) -> DirtyState {
+        [DirtyState::Stale, DirtyState::Absent, DirtyState::Written, DirtyState::Held][access as usize]
     }
 }
 
-/// The pass that runs in a database.
+/// The writeback that runs in a database.
 pub(super) struct Progress {
-    /// Its start. `None` if the next pass must write all keys that are in memory.
+    /// Its start. `None` if the next writeback must write all keys that are in memory.
     pub mark: Option<Mark>,
     /// It has passed the keys before this point of a scan.
     pub point: u64,
@@ -84,11 +84,11 @@ pub(super) struct Filed {
     pub files: Files,
     /// `None` if all keys in memory count as changed.
     pub since: Option<Mark>,
-    pub notes: Index,
+    pub dirty_keys: Index,
     pub cold: Totals,
     /// The highest version in the files.
     pub newest: Version,
-    pub pass: Option<Progress>,
+    pub writeback: Option<Progress>,
     /// The cold keys that were due by this time may have been loaded for the timer. They must not leave again.
     pub horizon: TimeMs,
     /// The cursor of the eviction.
@@ -104,10 +104,10 @@ impl Filed {
         Box::new(Filed {
             files: Files::default(),
             since: None,
-            notes: Index::default(),
+            dirty_keys: Index::default(),
             cold: Totals::default(),
             newest: Version(0),
-            pass: None,
+            writeback: None,
             horizon: TimeMs(i64::MIN),
             hand: 0,
             saved_access: None,
@@ -117,30 +117,30 @@ impl Filed {
 
     /// The memory that it takes.
     pub fn bytes(&self) -> usize {
-        self.notes.value_bytes()
-            + self.notes.table_bytes()
+        self.dirty_keys.value_bytes()
+            + self.dirty_keys.table_bytes()
             + self.files.iter().map(|file| file.bytes()).sum::<usize>()
             + self.saved_access.as_ref().map_or(0, SavedAccess::bytes)
     }
 
     #[inline]
-    pub fn is_noted(&self, hash: u64, key: &[u8]) -> bool {
-        self.notes.find(hash, key).is_some()
+    pub fn is_dirty(&self, hash: u64, key: &[u8]) -> bool {
+        self.dirty_keys.find(hash, key).is_some()
     }
 
-    pub fn note(&mut self, hash: u64, key: &[u8], note: Note) {
-        if let Some(place) = self.notes.find(hash, key) {
-            return self.notes.touch(place, note as u32);
+    pub fn set_dirty(&mut self, hash: u64, key: &[u8], state: DirtyState) {
+        if let Some(place) = self.dirty_keys.find(hash, key) {
+            return self.dirty_keys.touch(place, state as u32);
         }
         let meta = Meta {
             version: Version(0),
-            home: Home::NONE,
+            location: Location::NONE,
             expires: None,
             revision: 1,
-            access: note as u32,
+            access: state as u32,
             size: KeptSize::NONE,
         };
-        self.notes.insert(hash, key, Payload::Spilled { kind: Kind::String, value_bytes: 0 }, &meta);
+        self.dirty_keys.insert(hash, key, Payload::Spilled { kind: Kind::String, value_bytes: 0 }, &meta);
     }
 }
 
@@ -155,18 +155,21 @@ impl Database {
 
     fn note_stale_in_files(&mut self, hash: u64, key: &[u8]) {
         let Some(filed) = &mut self.filed else { return };
-        let needs_files = filed.pass.is_some() || 0 < filed.cold.key_count;
-        if !needs_files && NOTE_COUNT_MIN + self.index.len() / KEYS_PER_NOTE <= filed.notes.len() {
+        let needs_files = filed.writeback.is_some() || 0 < filed.cold.key_count;
+        if !needs_files && DIRTY_COUNT_MIN + self.index.len() / KEYS_PER_DIRTY_KEY <= filed.dirty_keys.len() {
             self.filed = None;
-        } else if filed.pass.is_some() || filed.files.iter().any(|file| file.may_have(hash)) {
-            filed.note(hash, key, Note::Stale);
+        } else if filed.writeback.is_some() || filed.files.iter().any(|file| file.may_have(hash)) {
+            filed.set_dirty(hash, key, DirtyState::Stale);
         }
     }
 
-    /// The same for a key that gets another home in a replay. That can be an earlier one than the files have.
-    pub(super) fn note_rehomed(&mut self, key: &[u8], home: Home) {
-        let mark = self.filed.as_ref().and_then(|filed| filed.pass.as_ref().and_then(|pass| pass.mark).or(filed.since));
-        if mark.is_some_and(|mark| !mark.precedes_home(home)) {
+    /// The same for a key that gets another location in a replay. That can be an earlier one than the files have.
+    pub(super) fn note_relocated(&mut self, key: &[u8], location: Location) {
+        let mark = self
+            .filed
+            .as_ref()
+            .and_then(|filed| filed.writeback.as_ref().and_then(|writeback| writeback.mark).or(filed.since));
+        if mark.is_some_and(|mark| !mark.precedes_location(location)) {
             self.note_stale(hash_bytes(key), key);
         }
     }
@@ -176,7 +179,7 @@ impl Database {
         self.filed.as_ref().map(|filed| &filed.files)
     }
 
-    /// Has the next pass write `key`, which is in memory, with its access clock.
+    /// Has the next writeback write `key`, which is in memory, with its access clock.
     pub(crate) fn note_touched(&mut self, key: &[u8]) {
         self.note_stale(hash_bytes(key), key);
     }
@@ -193,10 +196,12 @@ impl Database {
         }
     }
 
-    /// The memory of the notes, which its next pass frees.
-    pub(crate) fn note_bytes(&self) -> usize {
-        let notes = self.filed.as_ref().map(|filed| &filed.notes);
-        notes.filter(|notes| !notes.is_empty()).map_or(0, |notes| notes.value_bytes() + notes.table_bytes())
+    /// The memory of the dirty keys, which its next writeback frees.
+    pub(crate) fn dirty_bytes(&self) -> usize {
+        let dirty_keys = self.filed.as_ref().map(|filed| &filed.dirty_keys);
+        dirty_keys
+            .filter(|dirty_keys| !dirty_keys.is_empty())
+            .map_or(0, |dirty_keys| dirty_keys.value_bytes() + dirty_keys.table_bytes())
     }
 
     pub(crate) fn resident_keys(&self) -> Vec<Box<[u8]>> {
@@ -216,7 +221,7 @@ impl Database {
     ) {
         let mut filed = Box::new(Filed { files, since: Some(since), cold, newest: list.newest, ..*Filed::new() });
         for key in root_keys {
-            filed.note(hash_bytes(key), key, Note::Absent);
+            filed.set_dirty(hash_bytes(key), key, DirtyState::Absent);
         }
         self.filed = Some(filed);
     }
@@ -232,21 +237,21 @@ impl Database {
         true
     }
 
-    /// Has the next pass write all keys that are in memory. If none is cold, it gives up the files.
+    /// Has the next writeback write all keys that are in memory. If none is cold, it gives up the files.
     pub fn forget_changes(&mut self) {
         if let Some(filed) = &mut self.filed {
             filed.since = None;
-            filed.pass.iter_mut().for_each(|pass| pass.mark = None);
+            filed.writeback.iter_mut().for_each(|writeback| writeback.mark = None);
         }
     }
 
-    /// The files, if its next pass would keep them although no key is cold.
+    /// The files, if its next writeback would keep them although no key is cold.
     pub fn optional_key_files(&self) -> Option<&Arc<[Arc<KeyFile>]>> {
         let filed = self.filed.as_ref()?;
         (filed.since.is_some() && filed.cold.key_count == 0).then_some(&filed.files)
     }
 
-    /// Whether a third of the entries in the files would be dead after the next pass.
+    /// Whether a third of the entries in the files would be dead after the next writeback.
     ///
     /// # Cost
     /// Reads a few hundred entries.

@@ -1,7 +1,7 @@
 //! Cold keys: those that only the [key files](crate::key_file) have.
 //!
 //! ```text
-//! in the index? ─ no ─► noted? ─ no ─► the newest file that has the key ─► an entry is *admitted* to the index
+//! in the index? ─ no ─► dirty? ─ no ─► the newest file that has the key ─► an entry is *admitted* to the index
 //! ```
 //! Whatever looks a key up or changes it loads it first. From then on it is a key like any other.
 //!
@@ -9,11 +9,11 @@
 //!
 //! Deliberately not here: scans (`window.rs`).
 
-use super::changes::{Filed, Note};
+use super::changes::{DirtyState, Filed};
 use super::{Database, Expiring, Removed};
 use crate::index::access::AccessClock;
 use crate::index::entry::{EntryRef, Stored};
-use crate::index::size::home_bytes;
+use crate::index::size::location_bytes;
 use crate::index::{Copies, Purpose};
 use crate::key_file::entry::{FiledEntry, due_of};
 use crate::key_file::{FileError, INLINE_BYTES_MAX, KeyFile, NEVER, Totals};
@@ -23,7 +23,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use values::hasher::hash_bytes;
-use values::home::{Home, segment_of};
+use values::location::{Location, segment_of};
 use values::table::{Place, point_of};
 use values::value::Kind;
 
@@ -70,19 +70,19 @@ impl Database {
     fn files_for(&self, hash: u64, key: &[u8]) -> Option<&Filed> {
         let filed = self.filed.as_deref().filter(|filed| 0 < filed.cold.key_count)?;
         let is_known = self.index.peek(hash, key, Purpose::Read).is_some() || filed.absent.as_deref() == Some(key);
-        (!is_known && !filed.is_noted(hash, key)).then_some(filed)
+        (!is_known && !filed.is_dirty(hash, key)).then_some(filed)
     }
 
     /// Whether the entry can leave memory without a write.
     fn is_evictable(&self, hash: u64, entry: &EntryRef<'_>) -> bool {
-        let Some(filed) = self.filed.as_ref().filter(|filed| filed.pass.is_none()) else { return false };
+        let Some(filed) = self.filed.as_ref().filter(|filed| filed.writeback.is_none()) else { return false };
         let is_busy = || {
             matches!(entry.stored(), Stored::Boxed(value) if value.is_paged() || value.kind() == Kind::Queue)
                 || self.in_pieces.as_ref().is_some_and(|row| row.is_of_hash(hash))
                 || self.conversion.as_ref().is_some_and(|conversion| conversion.is_of_hash(hash))
         };
         filed.since.is_some_and(|since| !since.precedes(entry))
-            && !filed.is_noted(hash, entry.key())
+            && !filed.is_dirty(hash, entry.key())
             && filed.horizon < due_of(entry.expires(), self.fields_deadline(entry))
             && !(entry.is_boxed() && is_busy())
     }
@@ -153,10 +153,10 @@ impl Database {
         Ok(loaded_bytes)
     }
 
-    /// Remembers until the next pass that the files lack `key`, as the last load has found.
+    /// Remembers until the next writeback that the files lack `key`, as the last load has found.
     pub(crate) fn note_absent(&mut self, key: &[u8]) {
         let filed = self.filed.as_mut().filter(|filed| filed.absent.as_deref() == Some(key));
-        filed.expect("only a search shows that a key is absent").note(hash_bytes(key), key, Note::Absent);
+        filed.expect("only a search shows that a key is absent").set_dirty(hash_bytes(key), key, DirtyState::Absent);
     }
 
     /// A copy of the cold key with this hash, if there is one and it can be read. It costs as much as a load.
@@ -179,12 +179,12 @@ impl Database {
         Some(copies)
     }
 
-    /// As [`Database::load`], but only if the value of `key` is at `home`.
-    pub(crate) fn load_if_at(&mut self, key: &[u8], home: Home) -> Result<Option<usize>, FileError> {
-        let lookup = self.has_cold_values_in(segment_of(home)).then(|| self.lookup(key)).flatten();
+    /// As [`Database::load`], but only if the value of `key` is at `location`.
+    pub(crate) fn load_if_at(&mut self, key: &[u8], location: Location) -> Result<Option<usize>, FileError> {
+        let lookup = self.has_cold_values_in(segment_of(location)).then(|| self.lookup(key)).flatten();
         let Some(Lookup { files, hash }) = lookup else { return Ok(None) };
         let loaded = search(&files, (hash, key), ReadMode::Wait, |entry| {
-            let is_there = FiledEntry::read(entry)?.is_some_and(|entry| entry.meta.home == home);
+            let is_there = FiledEntry::read(entry)?.is_some_and(|entry| entry.meta.location == location);
             if is_there { self.admit(hash, entry) } else { Ok(None) }
         });
         loaded.map(Option::flatten)
@@ -208,16 +208,16 @@ impl Database {
         let place = self.index.insert_unmoved(hash, entry.key, entry.payload()?, &entry.meta);
         self.set_deadline(hash, Expiring::Key, None, entry.meta.expires);
         self.set_deadline(hash, Expiring::Fields, None, entry.fields);
-        self.keep_spilled_deadline(hash, entry.fields.filter(|_| entry.meta.home.is_known()));
+        self.keep_spilled_deadline(hash, entry.fields.filter(|_| entry.meta.location.is_known()));
         let (admitted, filed) = (self.index.entry(place), self.filed.as_mut().expect("the key was cold"));
-        self.live.add(admitted.home(), home_bytes(&admitted));
+        self.live.add(admitted.location(), location_bytes(&admitted));
         filed.cold.remove(&admitted, entry.fields.is_some());
         if filed.cold.key_count == 0 {
             filed.saved_access = None;
             filed.files.iter().for_each(|file| file.release());
         }
-        if let Some(pass) = filed.pass.as_mut().filter(|pass| point_of(hash) < pass.point) {
-            pass.loaded.add(&admitted, entry.fields.is_some());
+        if let Some(writeback) = filed.writeback.as_mut().filter(|writeback| point_of(hash) < writeback.point) {
+            writeback.loaded.add(&admitted, entry.fields.is_some());
         }
         Ok(Some(admitted.heap_bytes()))
     }
@@ -238,7 +238,7 @@ impl Database {
         let entry = self.index.entry(place);
         let (has_fields, bytes) = (self.fields_deadline(&entry).is_some(), entry.heap_bytes());
         let filed = self.filed.as_mut().expect("the files have it");
-        assert!(filed.pass.is_none(), "no key leaves memory during a pass, which would count it twice");
+        assert!(filed.writeback.is_none(), "no key leaves memory during a writeback, which would count it twice");
         filed.cold.add(&entry, has_fields);
         filed.absent = None;
         if let Some(saved) = &mut filed.saved_access {
@@ -269,7 +269,7 @@ impl Database {
             }
             has_wrapped |= cursor == 0;
         }
-        let is_mostly_changed = 2 * victims.len() < seen_count || self.index.len() < filed.notes.len();
+        let is_mostly_changed = 2 * victims.len() < seen_count || self.index.len() < filed.dirty_keys.len();
         if let Some(filed) = &mut self.filed {
             filed.hand = cursor;
             // The keys that are still cold would have left memory by now, and lost their clocks.

@@ -96,7 +96,7 @@ fn pageable_bytes(value: &Value) -> Option<usize> {
         Value::List(list) => list.expanded_bytes(),
         Value::Stream(stream) => stream.entry_bytes(),
         Value::Bytes(bytes) => bytes.len(),
-        Value::PagedBytes(_) | Value::Queue(_) | Value::Run(_) | Value::Json(_) => return None,
+        Value::PagedBytes(_) | Value::Queue(_) | Value::NameBlock(_) | Value::Json(_) => return None,
     };
     (!value.is_paged()).then_some(bytes)
 }
@@ -117,7 +117,7 @@ pub fn bytes_to_page(db: u8, entry: &Entry, formats: Formats, takes_small: bool)
     let Stored::Boxed(value) = entry.stored() else { return None };
     let is_visible = (db < LIBRARY_DB || annotated_db(db).is_some()) && entry.key() != TOPOLOGY_KEY;
     let page_bytes = formats.page_bytes_max.filter(|_| is_visible)? as usize;
-    let has_changed = !entry.home().is_known();
+    let has_changed = !entry.location().is_known();
     let page_count_min = match value {
         Value::Bytes(_) if !formats.has_large_values || LIBRARY_DB <= db => return None,
         Value::Bytes(_) if has_changed => PAGE_COUNT_MIN,
@@ -292,7 +292,7 @@ impl Database {
     /// Gives a value its paged form.
     fn change_form(&mut self, place: Place, change: impl FnOnce(&mut Value)) {
         self.abort_pieces(hash_bytes(self.index.entry(place).key()));
-        self.forget_home(place);
+        self.forget_location(place);
         self.index.keep_size(place);
         self.index.rearrange_value(place, change);
     }

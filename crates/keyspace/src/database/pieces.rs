@@ -54,8 +54,8 @@ use values::effect::stream::ConsumerName;
 use values::effect::{self, FilterChange, Gathered, ListChange, NAMELESS, stream as stream_effects};
 use values::hash::Hash;
 use values::hasher::hash_bytes;
-use values::home::Home;
 use values::list::{End, List};
+use values::location::Location;
 use values::queue::QueueCursor;
 use values::set::Set;
 use values::sorted_set::{Direction, Scored, SortedSet};
@@ -79,35 +79,35 @@ pub struct PieceLimits {
 }
 
 impl PieceLimits {
-    /// A value below 256 KiB is encoded in less than a millisecond, and then has a home in the journal. A piece takes
+    /// A value below 256 KiB is encoded in less than a millisecond, and then has a location in the journal. A piece takes
     /// some tens of microseconds.
     pub const STANDARD: PieceLimits =
         PieceLimits { value_bytes_min: 256 << 10, piece_bytes_max: 32 << 10, element_count_max: 512 };
 
-    /// Whether a checkpoint must write this value in pieces. That applies to a large collection that has no home in the
+    /// Whether a checkpoint must write this value in pieces. That applies to a large collection that has no location in the
     /// journal, or that must be resident after a restart. A paged one always has pieces, of another kind.
     pub fn apply_to(&self, entry: &EntryRef<'_>) -> bool {
         match entry.stored() {
             Stored::Inline(_) | Stored::Int(_) | Stored::Spilled => false,
             // A run is split long before it becomes large.
-            Stored::Boxed(Value::Bytes(_) | Value::Json(_) | Value::Run(_)) => false,
+            Stored::Boxed(Value::Bytes(_) | Value::Json(_) | Value::NameBlock(_)) => false,
             Stored::Boxed(value) if value.is_paged() => true,
             Stored::Boxed(value) => {
                 let bytes = if let Value::List(list) = value { list.expanded_bytes() } else { value.bytes() };
-                (!entry.home().is_known() || stays_resident(entry)) && self.value_bytes_min <= bytes
+                (!entry.location().is_known() || stays_resident(entry)) && self.value_bytes_min <= bytes
             }
         }
     }
 
     /// Whether this value must be appended to the journal first, because a checkpoint will store only its position.
-    pub(crate) fn needs_home(&self, entry: &EntryRef<'_>) -> bool {
+    pub(crate) fn needs_location(&self, entry: &EntryRef<'_>) -> bool {
         let value_bytes = match entry.stored() {
             Stored::Boxed(_) if stays_resident(entry) => 0,
             Stored::Boxed(value) => value.bytes(),
             Stored::Inline(bytes) => bytes.len(),
             Stored::Int(_) | Stored::Spilled => 0,
         };
-        !entry.home().is_known() && value_bytes > INLINE_BYTES_MAX && !self.apply_to(entry)
+        !entry.location().is_known() && value_bytes > INLINE_BYTES_MAX && !self.apply_to(entry)
     }
 }
 
@@ -128,7 +128,7 @@ pub(crate) enum Piece {
     More,
     /// This was the last piece.
     Last {
-        /// The key's metadata for the entry, without a home.
+        /// The key's metadata for the entry, without a location.
         meta: Meta,
         /// Up to this version, replay keeps the key even if it is empty.
         until: Version,
@@ -188,7 +188,7 @@ impl Database {
         }
         let kind = value.kind();
         let next = match value {
-            Value::Bytes(_) | Value::PagedBytes(_) | Value::Json(_) | Value::Run(_) => return None,
+            Value::Bytes(_) | Value::PagedBytes(_) | Value::Json(_) | Value::NameBlock(_) => return None,
             Value::Hash(_) | Value::Set(_) => Next::Cursor(0),
             Value::Bloom(filter) => Next::Block(0, Some(filter.shape().encode())),
             Value::SortedSet(_) => Next::Member(None),
@@ -198,7 +198,7 @@ impl Database {
             }
             Value::Queue(queue) => Next::Queue(Box::new(QueueCursor::new(queue))),
         };
-        let meta = Meta { home: Home::NONE, ..entry.meta_to_keep() };
+        let meta = Meta { location: Location::NONE, ..entry.meta_to_keep() };
         let in_pieces = InPieces { key: key.into(), hash: hash_bytes(key), meta, next };
         self.in_pieces = Some(Box::new(in_pieces));
         Some(kind)
@@ -219,7 +219,7 @@ impl Database {
             (Value::Set(set), Next::Cursor(cursor)) => put_set(set, cursor, limits, out),
             (Value::SortedSet(set), Next::Member(last)) => put_sorted_set(set, last, limits, out),
             (Value::List(list), Next::List(written)) => {
-                pending.meta = Meta { home: Home::NONE, ..entry.meta_to_keep() };
+                pending.meta = Meta { location: Location::NONE, ..entry.meta_to_keep() };
                 put_list(list, written, limits, out)
             }
             (Value::Stream(stream), Next::Stream { from, is_first, counters }) => {

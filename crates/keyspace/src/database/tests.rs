@@ -8,20 +8,20 @@ use env::{Disk, ReadMode};
 use journal::Position;
 use sim::SimDisk;
 use std::sync::Arc;
-use values::home::Home;
+use values::location::Location;
 use values::pages::Pager;
 
-const STAMP: Stamp = Stamp { version: Version(1), time: TimeMs(0), home: Home::NONE, access: 0 };
+const STAMP: Stamp = Stamp { version: Version(1), time: TimeMs(0), location: Location::NONE, access: 0 };
 
 fn write_changes(database: &mut Database, store: &Arc<KeyStore>, version: Version) {
     let mark = Mark { version, start: Position::ZERO };
-    let mut pass = Pass::begin(database, PartitionId(0), 0, mark, PieceLimits::STANDARD, STAMP.time);
-    let mut host = PassHost { pager: &Pager::new(PartitionId(0)), is_settling: &|_| false, root: None };
-    while pass.step(database, &mut host) {
-        pass.write(store, true).unwrap();
+    let mut writeback = Writeback::begin(database, PartitionId(0), 0, mark, PieceLimits::STANDARD, STAMP.time);
+    let mut host = WritebackHost { pager: &Pager::new(PartitionId(0)), is_settling: &|_| false, root: None };
+    while writeback.step(database, &mut host) {
+        writeback.write(store, true).unwrap();
     }
-    pass.write(store, false).unwrap();
-    assert!(pass.end(database, true).is_some());
+    writeback.write(store, false).unwrap();
+    assert!(writeback.end(database, true).is_some());
 }
 
 /// A database whose keys `a` and `b` are cold.

@@ -108,7 +108,7 @@ impl Database {
         let Database { index: resident, filed: Some(filed), .. } = self else { unreachable!("cold keys are in files") };
         let (mut merge, mut cold) = (Merge::of_ranks(&filed.files, points.ranks())?, Box::<Copies>::default());
         while let Some(merged) = merge.next_entry()? {
-            let is_cold = |key| resident.find(merged.hash, key).is_none() && !filed.is_noted(merged.hash, key);
+            let is_cold = |key| resident.find(merged.hash, key).is_none() && !filed.is_dirty(merged.hash, key);
             if let Some(mut entry) = merged.entry()?.filter(|entry| is_cold(entry.key)) {
                 if let Some(saved) = &filed.saved_access {
                     saved.apply(merged.hash, &mut entry.meta);

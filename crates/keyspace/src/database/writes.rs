@@ -1,14 +1,14 @@
-//! Puts, changes and deletes the entries of a database, together with their deadlines, their homes and the notes for the key files.
+//! Puts, changes and deletes the entries of a database, together with their deadlines, their locations and the dirty keys for the key files.
 //!
 //! Deliberately not here: what an effect means, and the undo log (`partition`).
 
 use super::deadlines::{fields_deadline, next_field_expiry};
 use super::{Database, Expiring, has_expired};
 use crate::index::entry::{Meta, Payload, Stored};
-use crate::index::size::{KeptSize, home_bytes};
+use crate::index::size::{KeptSize, location_bytes};
 use base::{TimeMs, Version};
 use values::hasher::hash_bytes;
-use values::home::Home;
+use values::location::Location;
 use values::table::Place;
 use values::value::Value;
 
@@ -19,8 +19,8 @@ pub struct Stamp {
     pub version: Version,
     /// Its timestamp, which decides what has expired.
     pub time: TimeMs,
-    /// The position of the batch's record in a replay; `Home::PENDING` in a transaction, which has not appended it yet.
-    pub home: Home,
+    /// The position of the batch's record in a replay; `Location::PENDING` in a transaction, which has not appended it yet.
+    pub location: Location,
     /// Access clock of the keys it creates or overwrites.
     pub access: u32,
 }
@@ -48,7 +48,7 @@ impl Database {
         let hash = hash_bytes(key);
         let meta = Meta {
             version: stamp.version,
-            home: Home::NONE,
+            location: Location::NONE,
             expires,
             revision: 1,
             access: stamp.access,
@@ -80,11 +80,11 @@ impl Database {
         if fields.is_some() {
             self.set_deadline(hash, Expiring::Fields, None, fields);
         }
-        self.set_home(place, stamp.home);
+        self.set_location(place, stamp.location);
         (place, put)
     }
 
-    /// Deletes the key at `place`, also from the key files: the next pass writes a marker. Returns its value if that was boxed.
+    /// Deletes the key at `place`, also from the key files: the next writeback writes a marker. Returns its value if that was boxed.
     pub(crate) fn delete(&mut self, hash: u64, key: &[u8], place: Place) -> Option<Box<Value>> {
         self.note_stale(hash, key);
         self.take(hash, place)
@@ -96,10 +96,10 @@ impl Database {
         self.index.remove(place)
     }
 
-    /// Changes the boxed value at `place`, which loses its home. The deadline of its fields must stay as it is.
+    /// Changes the boxed value at `place`, which loses its location. The deadline of its fields must stay as it is.
     #[inline]
     pub(crate) fn change_value<R>(&mut self, place: Place, change: impl FnOnce(&mut Value) -> R) -> R {
-        self.forget_home(place);
+        self.forget_location(place);
         self.index.change_value(place, change)
     }
 
@@ -156,13 +156,13 @@ impl Database {
     pub(crate) fn restore_meta(&mut self, key: &[u8], meta: &Meta, image_bytes: u32) {
         let hash = hash_bytes(key);
         let place = self.index.find(hash, key).expect("the later steps were undone");
-        self.forget_home(place);
+        self.forget_location(place);
         self.set_deadline(hash, Expiring::Key, self.index.entry(place).expires(), meta.expires);
-        self.index.reshape(place, &Meta { home: Home::NONE, ..*meta });
+        self.index.reshape(place, &Meta { location: Location::NONE, ..*meta });
         if self.index.entry(place).is_boxed() {
             self.index.reimage(place, image_bytes);
         }
-        self.set_home(place, meta.home);
+        self.set_location(place, meta.location);
     }
 
     /// Sets the entry's version to the batch's, and increments its revision once for each batch.
@@ -188,11 +188,11 @@ impl Database {
         let spilled = self.take_spilled_deadline(hash);
         let entry = self.index.entry(place);
         let (expires, fields) = (entry.expires(), fields_deadline(entry.stored()).or(spilled));
-        let (home, bytes) = (entry.home(), home_bytes(&entry));
+        let (location, bytes) = (entry.location(), location_bytes(&entry));
         self.set_deadline(hash, Expiring::Key, expires, None);
         self.set_deadline(hash, Expiring::Fields, fields, None);
-        self.live.remove(home, bytes);
-        self.index.stamp(place, |entry| entry.set_home(Home::NONE));
+        self.live.remove(location, bytes);
+        self.index.stamp(place, |entry| entry.set_location(Location::NONE));
     }
 
     /// Aborts writing the key with this hash in pieces, and converting it, because its value is about to be replaced or removed.
@@ -228,16 +228,17 @@ impl Database {
             return false;
         }
         let rewritten = self.index.rewrite(place, stamp.access, |entry| {
-            let old = (entry.home(), home_bytes(entry), entry.expires());
+            let old = (entry.location(), location_bytes(entry), entry.expires());
             let is_current = !has_expired(entry.expires(), stamp.time);
-            (is_current && entry.rewrite(payload, expires, stamp.version, stamp.home)).then(|| (old, home_bytes(entry)))
+            (is_current && entry.rewrite(payload, expires, stamp.version, stamp.location))
+                .then(|| (old, location_bytes(entry)))
         });
         let Some(((old, old_bytes, old_expires), bytes)) = rewritten else { return false };
         if expires.is_some() {
             self.set_deadline(hash, Expiring::Key, old_expires, expires);
         }
         self.live.remove(old, old_bytes);
-        self.live.add(stamp.home, bytes);
+        self.live.add(stamp.location, bytes);
         true
     }
 }

@@ -41,10 +41,10 @@ pub struct Eviction<'e> {
 }
 
 impl Partition {
-    /// The memory of the entries of `db` and of its notes.
+    /// The memory of the entries of `db` and of its dirty keys.
     fn evictable_bytes(&self, db: u8) -> usize {
         let entry_bytes = if self.index(db).is_empty() { 0 } else { self.index(db).value_bytes() };
-        entry_bytes + self.db(db).note_bytes()
+        entry_bytes + self.db(db).dirty_bytes()
     }
 
     /// The databases whose keys may leave memory.
@@ -131,7 +131,7 @@ impl Keyspace {
         for id in self.held_ids() {
             let dbs: Vec<u8> =
                 self.try_lock(id).map(|partition| partition.evictable_dbs(0).collect()).unwrap_or_default();
-            // A large value gets its home in the first pass, and so counts as changed once more.
+            // A large value gets its location in the first writeback, and so counts as changed once more.
             for db in dbs.into_iter().flat_map(|db| [db; 2]) {
                 if !self.evict_unchanged(id, db) {
                     self.write_changes(id, db, eviction)?;
@@ -150,25 +150,25 @@ impl Keyspace {
         partition.index(db).is_empty()
     }
 
-    /// Writes the changed keys of a database as a new key file, unless a pass runs in its partition.
+    /// Writes the changed keys of a database as a new key file, unless a writeback runs in its partition.
     ///
     /// # Errors
     /// The file cannot be written. The keys stay changed.
     pub fn write_changes(&self, id: PartitionId, db: u8, eviction: &Eviction<'_>) -> io::Result<()> {
         let Some(store) = self.key_store().filter(|store| store.is_enabled()) else { return Ok(()) };
-        let Some(turn) = store.try_lock_passes(id) else { return Ok(()) };
-        let Some(mut pass) = self.lock(id).begin_eviction_pass(db, eviction.pieces, eviction.now) else {
+        let Some(turn) = store.try_lock_writebacks(id) else { return Ok(()) };
+        let Some(mut writeback) = self.lock(id).begin_eviction_writeback(db, eviction.pieces, eviction.now) else {
             return Ok(());
         };
         let written = loop {
-            let is_left = self.lock(id).continue_pass(&mut pass, None);
-            match pass.write(store, is_left) {
+            let is_left = self.lock(id).continue_writeback(&mut writeback, None);
+            match writeback.write(store, is_left) {
                 Ok(()) if is_left => (eviction.between_steps)(),
                 done => break done,
             }
         };
         let mut partition = self.lock(id);
-        partition.end_pass(pass, written.is_ok());
+        partition.end_writeback(writeback, written.is_ok());
         let is_behind = partition.db(db).key_files().is_some_and(|files| FILE_COUNT_MAX <= files.len());
         drop((partition, turn));
         if is_behind {

@@ -1,10 +1,10 @@
-//! A key with its value, expiry, version and home, in one heap block behind one thin pointer.
+//! A key with its value, expiry, version and location, in one heap block behind one thin pointer.
 //!
 //! ```text
 //! slot (in the table)   pointer:48 | access low:16
 //! block                 head:16 | expires:i64? | revision:u32? | key_bytes:u32? | value_bytes:u32? | key | payload
 //!   head word 0         version:48 | value_bytes:8 | form:2 | kind:4 | has expires:1 | has revision:1
-//!   head word 1         home:53 | key_bytes:8 | access high:3
+//!   head word 1         location:53 | key_bytes:8 | access high:3
 //! payload               Inline: the bytes · Int: i64 · Spilled: size:u16? · Boxed: pointer to a `Value`:48 | size:16
 //! ```
 //!
@@ -27,8 +27,8 @@
 use crate::index::size::KeptSize;
 use base::{TimeMs, Version};
 use std::ptr::NonNull;
-use values::home::Home;
 use values::limits::STRING_BYTES_MAX;
+use values::location::Location;
 use values::table::{POINTER_BITS, POINTER_MASK};
 use values::value::{Kind, Value};
 
@@ -44,8 +44,8 @@ pub const ACCESS_BITS: u32 = 19;
 pub struct Meta {
     /// Version of the batch that last changed the key.
     pub version: Version,
-    /// The home of the value.
-    pub home: Home,
+    /// The location of the value.
+    pub location: Location,
     /// When the key expires, if it does.
     pub expires: Option<TimeMs>,
     /// Number of writes to this key since it was created, from 1.
@@ -71,11 +71,11 @@ pub enum Payload<'a> {
         value_bytes: u32,
     },
     /// A value in an allocation of its own: a collection, or a string that is changed in place. `image_bytes` is the
-    /// length of its image at its home, 0 if it has no home.
+    /// length of its image at its location, 0 if it has no location.
     Boxed {
         /// The value.
         value: Box<Value>,
-        /// Bytes of its image at its home.
+        /// Bytes of its image at its location.
         image_bytes: u32,
     },
 }
@@ -265,7 +265,7 @@ impl Entry {
             }
         }
         entry.set_version(meta.version);
-        entry.set_home(meta.home);
+        entry.set_location(meta.location);
         entry.set_access_high(meta.access);
         entry
     }
@@ -455,7 +455,7 @@ impl Entry {
         self.0
     }
 
-    /// Bytes of an inline or spilled string, or of a collection's image at its home; 0 for integers.
+    /// Bytes of an inline or spilled string, or of a collection's image at its location; 0 for integers.
     #[inline]
     pub fn value_bytes(&self) -> usize {
         self.shape().value_bytes
@@ -475,9 +475,15 @@ impl Entry {
     }
 
     /// Overwrites an inline string or an integer in place. Also increments the revision, and sets the expiry, the version
-    /// and the home. Returns false, and changes nothing, if the result needs another block.
+    /// and the location. Returns false, and changes nothing, if the result needs another block.
     #[inline]
-    pub fn rewrite(&mut self, payload: &Payload<'_>, expires: Option<TimeMs>, version: Version, home: Home) -> bool {
+    pub fn rewrite(
+        &mut self,
+        payload: &Payload<'_>,
+        expires: Option<TimeMs>,
+        version: Version,
+        location: Location,
+    ) -> bool {
         let shape = self.shape();
         let has_fields = shape.expires == expires.is_some() && self.can_bump_revision();
         if !has_fields || !self.overwrite(shape, payload) {
@@ -490,7 +496,7 @@ impl Entry {
             self.bump_revision();
             self.set_version(version);
         }
-        self.set_home(home);
+        self.set_location(location);
         true
     }
 
@@ -537,15 +543,15 @@ impl Entry {
 
     /// Where the journal holds the value.
     #[inline]
-    pub fn home(&self) -> Home {
-        Home(self.u64_at(8) & ((1 << 53) - 1))
+    pub fn location(&self) -> Location {
+        Location(self.u64_at(8) & ((1 << 53) - 1))
     }
 
     /// Records where the journal holds the value.
     #[inline]
-    pub fn set_home(&mut self, home: Home) {
-        assert!(home.0 < 1 << 53, "a packed position has 53 bits");
-        self.put_u64(8, self.u64_at(8) & !((1 << 53) - 1) | home.0);
+    pub fn set_location(&mut self, location: Location) {
+        assert!(location.0 < 1 << 53, "a packed position has 53 bits");
+        self.put_u64(8, self.u64_at(8) & !((1 << 53) - 1) | location.0);
     }
 
     /// When the key expires, if it does.
@@ -604,7 +610,7 @@ impl Entry {
     pub fn meta(&self, access_low: u16) -> Meta {
         Meta {
             version: self.version(),
-            home: self.home(),
+            location: self.location(),
             expires: self.expires(),
             revision: self.revision(),
             access: self.access(access_low),
@@ -778,8 +784,8 @@ mod tests {
     use base::SharedBytes;
 
     fn meta() -> Meta {
-        let home = Home(0x1f_ffff_ffff_fff8);
-        Meta { version: Version(7), home, expires: None, revision: 1, access: 0x5_4321, size: KeptSize::NONE }
+        let location = Location(0x1f_ffff_ffff_fff8);
+        Meta { version: Version(7), location, expires: None, revision: 1, access: 0x5_4321, size: KeptSize::NONE }
     }
 
     /// An entry in a block of its own.
@@ -841,14 +847,14 @@ mod tests {
     fn a_rewrite_counts_each_version_once_as_long_as_the_block_has_room_for_all_of_it() {
         let of = |revision, expires| alone(b"key", Payload::Inline(b"abcd"), &Meta { expires, revision, ..meta() });
         let Alone(mut entry, _block) = of(2, None);
-        for home in [Home::PENDING, Home(99)] {
-            assert!(entry.rewrite(&Payload::Inline(b"efgh"), None, Version(8), home));
-            assert_eq!((entry.revision(), entry.version(), entry.home()), (3, Version(8), home));
+        for location in [Location::PENDING, Location(99)] {
+            assert!(entry.rewrite(&Payload::Inline(b"efgh"), None, Version(8), location));
+            assert_eq!((entry.revision(), entry.version(), entry.location()), (3, Version(8), location));
         }
-        assert!(!entry.rewrite(&Payload::Inline(&[0; 100]), None, Version(9), Home::PENDING));
+        assert!(!entry.rewrite(&Payload::Inline(&[0; 100]), None, Version(9), Location::PENDING));
         for (revision, expires) in [(HEAD_REVISION_MAX, None), (2, Some(TimeMs(5)))] {
             let Alone(mut entry, _block) = of(revision, expires);
-            assert!(!entry.rewrite(&Payload::Inline(b"efgh"), None, Version(8), Home::PENDING));
+            assert!(!entry.rewrite(&Payload::Inline(b"efgh"), None, Version(8), Location::PENDING));
             assert_eq!(entry.meta(meta().access as u16), Meta { expires, revision, ..meta() });
             assert!(matches!(entry.stored(), Stored::Inline(b"abcd")));
         }
@@ -858,7 +864,7 @@ mod tests {
     fn the_first_revisions_of_a_string_need_no_field() {
         for (revision, next, bytes) in [(1, 2, 32), (14, 15, 32), (16, 17, 40), (u32::MAX, 1, 40)] {
             let Alone(mut entry, _block) = alone(b"8 bytes.", Payload::Int(1), &Meta { revision, ..meta() });
-            assert!(entry.rewrite(&Payload::Int(2), None, Version(8), Home::PENDING));
+            assert!(entry.rewrite(&Payload::Int(2), None, Version(8), Location::PENDING));
             assert_eq!((entry.revision(), entry.kind(), entry.block_bytes()), (next, Kind::String, bytes));
         }
     }

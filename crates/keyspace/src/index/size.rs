@@ -46,9 +46,9 @@ pub struct Sizes {
     pub cold_bytes: usize,
 }
 
-/// Bytes that an entry occupies in the segment of its home: the value, the key, and the record overhead.
+/// Bytes that an entry occupies in the segment of its location: the value, the key, and the record overhead.
 #[inline]
-pub(crate) fn home_bytes(entry: &Entry) -> u64 {
+pub(crate) fn location_bytes(entry: &Entry) -> u64 {
     const FRAME_BYTES: u64 = 56;
     FRAME_BYTES + entry.text_bytes() as u64
 }

@@ -2,10 +2,10 @@
 
 use super::*;
 use base::{SharedBytes, TimeMs, Version};
-use values::home::Home;
+use values::location::Location;
 
 fn meta(expires: Option<TimeMs>, access: u32) -> Meta {
-    Meta { version: Version(1), home: Home::NONE, expires, revision: 1, access, size: KeptSize::NONE }
+    Meta { version: Version(1), location: Location::NONE, expires, revision: 1, access, size: KeptSize::NONE }
 }
 
 fn boxed(bytes: usize) -> Payload<'static> {

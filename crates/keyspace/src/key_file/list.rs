@@ -16,7 +16,7 @@ use super::salvage::{OnDamage, intact, salvage};
 use super::{HeldFile, KeyFile, KeyStore, Listed, Merge, NEVER, can_be_cold};
 use crate::index::Copies;
 use crate::index::entry::{Entry, Stored};
-use crate::index::size::{home_bytes, table_bytes};
+use crate::index::size::{location_bytes, table_bytes};
 use base::codec::put_varint;
 use base::number::format_i64;
 use base::{PartitionId, Reader, Truncated, Version};
@@ -64,7 +64,7 @@ impl Totals {
         self.fields_count += u64::from(has_fields);
         self.bytes += weight_of(entry);
         self.counted_bytes += entry.kept_bytes() as u64;
-        self.live.add(entry.home(), home_bytes(entry));
+        self.live.add(entry.location(), location_bytes(entry));
     }
 
     pub(crate) fn remove(&mut self, entry: &Entry, has_fields: bool) {
@@ -81,7 +81,7 @@ impl Totals {
             self.counted_bytes = 0;
             self.lacks_sizes = false;
         }
-        self.live.remove(entry.home(), home_bytes(entry));
+        self.live.remove(entry.location(), location_bytes(entry));
     }
 
     pub(crate) fn add_all(&mut self, other: &Totals) {

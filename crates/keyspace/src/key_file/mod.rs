@@ -1,7 +1,7 @@
 //! Key files: the immutable, searchable parts of a checkpoint. The index is a cache of them (ADR 0070).
 //!
 //! ```text
-//! index            a''      d      notes  ×b      what is in memory decides
+//! index            a''      d      dirty  ×b      what is in memory decides
 //! key file 3       a'          e                  then the newest file that has the key
 //! key file 2          b' ×c                       × is a marker: deleted, or in the root
 //! key file 1       a  b  c  d
@@ -57,7 +57,7 @@ use values::databases::annotated_db;
 /// Later than every deadline.
 pub(crate) const NEVER: TimeMs = TimeMs(i64::MAX);
 
-/// Values up to this size are copied from memory into the checkpoint. Larger ones get a home in the journal first,
+/// Values up to this size are copied from memory into the checkpoint. Larger ones get a location in the journal first,
 /// unless they are written in pieces.
 pub const INLINE_BYTES_MAX: usize = 4 << 10;
 

@@ -74,7 +74,7 @@ pub struct KeyStore {
     damage: Mutex<BTreeMap<String, Option<Confirmed>>>,
     /// What loading a checkpoint does about damage.
     pub on_damage: Mutex<OnDamage>,
-    passes: Box<[Mutex<()>]>,
+    writebacks: Box<[Mutex<()>]>,
     /// The counters.
     pub counters: Counters,
 }
@@ -113,7 +113,7 @@ impl KeyStore {
             is_enabled: AtomicBool::new(false),
             damage: Mutex::default(),
             on_damage: Mutex::default(),
-            passes: (0..partition_count).map(|_| Mutex::default()).collect(),
+            writebacks: (0..partition_count).map(|_| Mutex::default()).collect(),
             counters: Counters::default(),
         })
     }
@@ -128,14 +128,14 @@ impl KeyStore {
         self.is_enabled.load(Ordering::Acquire)
     }
 
-    /// Waits until no [pass](crate::database::Pass) runs in a partition, and keeps others from beginning. Take it before the
+    /// Waits until no [writeback](crate::database::Writeback) runs in a partition, and keeps others from beginning. Take it before the
     /// partition's lock.
-    pub fn lock_passes(&self, id: PartitionId) -> MutexGuard<'_, ()> {
-        self.passes[id.index()].lock()
+    pub fn lock_writebacks(&self, id: PartitionId) -> MutexGuard<'_, ()> {
+        self.writebacks[id.index()].lock()
     }
 
-    pub(crate) fn try_lock_passes(&self, id: PartitionId) -> Option<MutexGuard<'_, ()>> {
-        self.passes[id.index()].try_lock()
+    pub(crate) fn try_lock_writebacks(&self, id: PartitionId) -> Option<MutexGuard<'_, ()>> {
+        self.writebacks[id.index()].try_lock()
     }
 
     pub(super) fn name(self: &Arc<Self>, partition: PartitionId, id: u64) -> Name {

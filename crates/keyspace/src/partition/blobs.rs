@@ -34,12 +34,12 @@ impl Blobs {
         self.body_bytes += bytes + FRAME_BYTES;
     }
 
-    /// The keys of buckets and runs from `from` on, in order.
+    /// The keys of buckets and name blocks from `from` on, in order.
     pub fn name_keys<'p>(&'p self, from: &[u8]) -> impl Iterator<Item = &'p [u8]> + use<'p> {
         self.name_keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)).map(|key| &**key)
     }
 
-    /// The greatest key of a bucket or a run that is less than or equal to `key`.
+    /// The greatest key of a bucket or a name block that is less than or equal to `key`.
     pub(crate) fn name_key_before(&self, key: &[u8]) -> Option<&[u8]> {
         self.name_keys.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back().map(|key| &**key)
     }

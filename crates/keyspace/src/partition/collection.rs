@@ -5,7 +5,7 @@ use super::{Partition, Stamp};
 use crate::index::entry::{Meta, Payload, Stored};
 use base::{TimeMs, Version};
 use values::hasher::hash_bytes;
-use values::home::Home;
+use values::location::Location;
 use values::value::{Kind, Value};
 
 impl Partition {
@@ -32,8 +32,8 @@ impl Partition {
                     self.delete(db, key, stamp);
                 }
                 let payload = Payload::Boxed { value: Box::new(Value::empty(kind)), image_bytes: 0 };
-                let unhomed = Stamp { home: Home::NONE, ..*stamp };
-                (self.put_at(db, key, payload, None, &unhomed), true)
+                let unlocated = Stamp { location: Location::NONE, ..*stamp };
+                (self.put_at(db, key, payload, None, &unlocated), true)
             }
             _ => return R::default(),
         };
@@ -79,7 +79,8 @@ impl Partition {
                 _ => false,
             };
             if self.find_resident(db, &key).is_some_and(is_empty) {
-                let stamp = Stamp { version: self.version, time: TimeMs(i64::MIN), home: Home::NONE, access: 0 };
+                let stamp =
+                    Stamp { version: self.version, time: TimeMs(i64::MIN), location: Location::NONE, access: 0 };
                 self.delete(db, &key, &stamp);
             }
         }

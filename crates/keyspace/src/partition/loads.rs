@@ -10,7 +10,7 @@ use base::{TimeMs, Truncated, Version};
 use env::ReadMode;
 use values::error::ReadError;
 use values::hasher::hash_bytes;
-use values::home::Home;
+use values::location::Location;
 use values::pages::Pager;
 use values::table::point_of;
 
@@ -55,12 +55,12 @@ impl Partition {
         Ok(())
     }
 
-    /// Loads `key` only if its value is at `home`.
+    /// Loads `key` only if its value is at `location`.
     ///
     /// # Errors
     /// A file cannot be read.
-    pub fn load_if_at(&mut self, db: u8, key: &[u8], home: Home) -> Result<(), ReadError> {
-        let loaded_bytes = self.db_mut(db).load_if_at(key, home)?;
+    pub fn load_if_at(&mut self, db: u8, key: &[u8], location: Location) -> Result<(), ReadError> {
+        let loaded_bytes = self.db_mut(db).load_if_at(key, location)?;
         self.count_load(db, loaded_bytes);
         Ok(())
     }
@@ -145,7 +145,7 @@ impl Partition {
         self.db_mut(list.db).adopt_key_files(list, files, since, cold, root_keys);
     }
 
-    /// Has the next pass write `key`, which is in memory, with its access clock.
+    /// Has the next writeback write `key`, which is in memory, with its access clock.
     pub(crate) fn note_touched(&mut self, db: u8, key: &[u8]) {
         if self.may_have_cold_keys {
             self.db_mut(db).note_touched(key);

@@ -114,7 +114,8 @@ mod tests {
             let mut bytes = Vec::new();
             write(&mut bytes);
             let (db, effect) = Effect::decode(&mut Reader::new(&bytes)).expect("written here");
-            let stamp = Stamp { version: Version(version), time: TimeMs(0), home: crate::Home::NONE, access: 0 };
+            let stamp =
+                Stamp { version: Version(version), time: TimeMs(0), location: crate::Location::NONE, access: 0 };
             partition.apply(db, &effect, &stamp).expect("written here");
         };
         let job = NewJob {

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use values::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT};
 use values::hash::{self, Hash};
 use values::headroom::Headroom;
-use values::home::Home;
 use values::list::{self, List};
+use values::location::Location;
 use values::pages::{NameMap, PAGE_COUNT_MIN, PageMap, PageWriter};
 use values::set::Set;
 use values::sorted_set::{self, SortedSet};
@@ -32,10 +32,10 @@ impl Partition {
     pub(crate) fn spill_now(&mut self, db: u8, key: &[u8]) -> bool {
         let Some(place) = self.find_resident(db, key) else { return false };
         let entry = self.index(db).entry(place);
-        if !self.is_spillable(&entry) || entry.home() == Home::PENDING {
+        if !self.is_spillable(&entry) || entry.location() == Location::PENDING {
             return false;
         }
-        if let Some(journal) = self.pager.writable_journal().filter(|_| entry.home() == Home::NONE).cloned() {
+        if let Some(journal) = self.pager.writable_journal().filter(|_| entry.location() == Location::NONE).cloned() {
             let writer = ImageWriter { journal: &journal, partition: self.id, db, time: self.pager.headroom().now() };
             self.db_mut(db).write_image(place, Version(0), &writer);
         }
@@ -50,7 +50,7 @@ impl Partition {
     }
 
     /// Spills the value of a key that was just loaded for a change, if the headroom is used up and `kept_bytes` of such values are
-    /// in memory already. A changed key cannot leave before the next pass, and an undo log would copy a value that has no home.
+    /// in memory already. A changed key cannot leave before the next writeback, and an undo log would copy a value that has no location.
     pub(crate) fn spill_loaded(&mut self, db: u8, key: &[u8], kept_bytes: &mut usize) {
         let bytes = self.find_resident(db, key).map_or(0, |place| self.index(db).entry(place).heap_bytes());
         let is_short =
@@ -164,6 +164,6 @@ impl Partition {
     ) -> Applied {
         self.paged_keys.insert((db, key.into()));
         let payload = Payload::Boxed { value: Box::new(value), image_bytes: 0 };
-        self.put(db, key, payload, expires, &Stamp { home: Home::NONE, ..*stamp })
+        self.put(db, key, payload, expires, &Stamp { location: Location::NONE, ..*stamp })
     }
 }

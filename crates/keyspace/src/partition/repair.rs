@@ -11,7 +11,7 @@ use base::number::format_i64;
 use base::{TimeMs, Version};
 use journal::Position;
 use values::error::Stop;
-use values::home::Home;
+use values::location::Location;
 use values::pages::{PageId, PageRange, PageWriter, catch_unreadable};
 use values::value::Value;
 
@@ -45,7 +45,7 @@ impl Partition {
         self.find_resident(db, key).filter(|_| !is_fuzzy).map(|place| self.index(db).entry(place).version())
     }
 
-    /// The pages that need a record at a selected position, each with that position. It is their home, or the base of their delta.
+    /// The pages that need a record at a selected position, each with that position. It is their location, or the base of their delta.
     ///
     /// # Cost
     /// Proportional to all directories.
@@ -124,7 +124,7 @@ impl Partition {
 
     /// Removes a key whose record `larder repair` has discarded. Call it before the journal is replayed.
     pub fn discard_value(&mut self, db: u8, key: &[u8]) {
-        let stamp = Stamp { version: self.version, time: TimeMs(i64::MIN), home: Home::NONE, access: 0 };
+        let stamp = Stamp { version: self.version, time: TimeMs(i64::MIN), location: Location::NONE, access: 0 };
         self.delete(db, key, &stamp);
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use values::error::ReadError;
 use values::hasher::hash_bytes;
-use values::home::Home;
+use values::location::Location;
 use values::pages::{At, Hand, PageId, PageMap};
 use values::value::Value;
 
@@ -82,7 +82,7 @@ impl Partition {
         stepped.expect("an eviction reads nothing")
     }
 
-    /// One step of copying the pages whose homes are in `segment`.
+    /// One step of copying the pages whose locations are in `segment`.
     ///
     /// # Errors
     /// A page cannot be read, or the journal has no room.
@@ -92,7 +92,7 @@ impl Partition {
         if !is_needed {
             return Ok(PageStep { bytes: 0, next: None });
         }
-        self.walk_pages(cursor, |map, at| map.move_homes(at, segment, now))
+        self.walk_pages(cursor, |map, at| map.move_locations(at, segment, now))
     }
 
     fn walk_pages(
@@ -123,11 +123,11 @@ impl Partition {
         Ok(PageStep { bytes: 0, next: Some(cursor) })
     }
 
-    /// The map with the page that `wanted` names, if that still has its home.
+    /// The map with the page that `wanted` names, if that still has its location.
     fn map_with(&self, wanted: &Spilled, page: PageId) -> Option<&PageMap> {
         let map = self.paged(wanted.db, &wanted.key)?.maps().get(page.map).copied()?;
         let is_current = self.pager.journal().generation() == page.generation;
-        (is_current && map.has_home_at(page.at, Home(wanted.position.pack()))).then_some(map)
+        (is_current && map.has_location_at(page.at, Location(wanted.position.pack()))).then_some(map)
     }
 
     /// Whether the value or the page that `wanted` names still is at its position.
@@ -136,7 +136,7 @@ impl Partition {
             return self.map_with(wanted, page).is_some();
         }
         let entry = self.find_resident(wanted.db, &wanted.key).map(|place| self.index(wanted.db).entry(place));
-        entry.is_some_and(|entry| entry.version() == wanted.version && entry.home().0 == wanted.position.pack())
+        entry.is_some_and(|entry| entry.version() == wanted.version && entry.location().0 == wanted.position.pack())
     }
 
     /// Puts a value or a page that was read back into its key, unless it has changed since.
@@ -180,7 +180,7 @@ impl Partition {
     pub fn each_stored_page(&self, mut each: impl FnMut(Spilled, Option<Position>)) {
         for (db, key) in &self.paged_keys {
             for (map, pages) in self.paged(*db, key).map(Value::maps).unwrap_or_default().into_iter().enumerate() {
-                pages.each_home(|at| {
+                pages.each_location(|at| {
                     let (page, (position, record_bytes)) =
                         (Some(PageId { map, at, generation: 0 }), pages.record_of(at));
                     let stored = Spilled {

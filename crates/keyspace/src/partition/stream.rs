@@ -7,7 +7,7 @@ use super::{Applied, Partition, Stamp};
 use crate::index::entry::{Payload, Stored};
 use base::Truncated;
 use values::effect::stream::StreamChange;
-use values::home::Home;
+use values::location::Location;
 use values::table::Place;
 use values::value::Value;
 
@@ -48,7 +48,7 @@ impl Partition {
             self.delete(db, key, stamp);
         }
         let payload = Payload::Boxed { value: Box::new(Value::Stream(Box::default())), image_bytes: 0 };
-        let unhomed = Stamp { home: Home::NONE, ..*stamp };
-        create.then(|| (self.put_at(db, key, payload, None, &unhomed), true))
+        let unlocated = Stamp { location: Location::NONE, ..*stamp };
+        create.then(|| (self.put_at(db, key, payload, None, &unlocated), true))
     }
 }

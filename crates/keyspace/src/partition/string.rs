@@ -6,8 +6,8 @@ use super::{Applied, Partition, Stamp};
 use crate::index::entry::{Payload, Stored};
 use base::number::parse_i64;
 use base::{SharedBytes, TimeMs, Truncated};
-use values::home::Home;
 use values::limits::{SHARED_BYTES_MIN, STRING_BYTES_MAX};
+use values::location::Location;
 use values::table::Place;
 use values::value::{Kind, Value};
 
@@ -92,12 +92,12 @@ impl Partition {
             value.resize(end, 0);
         }
         value[offset..end].copy_from_slice(bytes);
-        let unhomed = Stamp { home: Home::NONE, ..*stamp };
+        let unlocated = Stamp { location: Location::NONE, ..*stamp };
         Ok(if value.len() <= PATCHED_INLINE_BYTES_MAX {
-            self.put(db, key, string_payload(&value), expires, &unhomed)
+            self.put(db, key, string_payload(&value), expires, &unlocated)
         } else {
             let value = Box::new(Value::Bytes(SharedBytes::from(value)));
-            self.put(db, key, Payload::Boxed { value, image_bytes: 0 }, expires, &unhomed)
+            self.put(db, key, Payload::Boxed { value, image_bytes: 0 }, expires, &unlocated)
         })
     }
 

@@ -17,7 +17,7 @@ use base::codec::put_bytes;
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
 use values::databases::TRANSFERS_DB;
 use values::hasher::hash_bytes;
-use values::home::Home;
+use values::location::Location;
 use values::pages::{Rebuild, Snapshot};
 use values::value::{Kind, Value, read_kind};
 
@@ -47,7 +47,7 @@ impl Partition {
         content.shrink_to_fit();
         self.pager.headroom().take(content.len());
         let payload = Payload::Boxed { value: Box::new(Value::Bytes(SharedBytes::from(content))), image_bytes: 0 };
-        self.put(TRANSFERS_DB, name, payload, None, &Stamp { home: Home::NONE, ..*stamp })
+        self.put(TRANSFERS_DB, name, payload, None, &Stamp { location: Location::NONE, ..*stamp })
     }
 
     /// The string of a transfer, if it exists and is not spilled.
@@ -89,7 +89,7 @@ impl Partition {
         stamp: &Stamp,
     ) -> Result<Applied, Truncated> {
         let Some(content) = self.incoming.take() else { return Ok(self.delete(db, key, stamp)) };
-        let (mut reader, stamp) = (Reader::new(&content), &Stamp { home: Home::NONE, ..*stamp });
+        let (mut reader, stamp) = (Reader::new(&content), &Stamp { location: Location::NONE, ..*stamp });
         let kind = read_kind(&mut reader)?;
         if reader.u8()? == 0 {
             let image = reader.rest();
@@ -113,7 +113,7 @@ impl Partition {
     pub fn drop_transfers(&mut self, through: Version) {
         let mut names = Vec::new();
         self.index(TRANSFERS_DB).each(|entry| names.extend((entry.version() <= through).then(|| entry.key().to_vec())));
-        let stamp = Stamp { version: self.version, time: TimeMs(i64::MIN), home: Home::NONE, access: 0 };
+        let stamp = Stamp { version: self.version, time: TimeMs(i64::MIN), location: Location::NONE, access: 0 };
         for name in names {
             self.delete(TRANSFERS_DB, &name, &stamp);
         }

@@ -2,8 +2,8 @@
 //!
 //! | change | saved |
 //! |---|---|
-//! | put, delete | the former entry, or its absence; a large value that has a home needs only that |
-//! | a large value that has a home | that home |
+//! | put, delete | the former entry, or its absence; a large value that has a location needs only that |
+//! | a large value that has a location | that location |
 //! | a small or a paged value, a run | a copy; that of a paged one shares its pages |
 //! | a large collection or document, a stream, a queue, a patched string | the metadata, and the elements that change (`inverse.rs`) |
 //! | the pages of a stream | a copy of the one map that changes (`values/src/stream/undo.rs`) |
@@ -25,13 +25,13 @@ use base::{DB_COUNT, TimeMs, Truncated, Version};
 use std::ops::Range;
 use values::effect::Effect;
 use values::hasher::hash_bytes;
-use values::home::Home;
+use values::location::Location;
 use values::pages::PageMap;
 use values::stream::{MapName, SavedMap};
 use values::table::Place;
 use values::value::{Kind, Value};
 
-/// A larger value that has a home is not kept in memory for a rollback.
+/// A larger value that has a location is not kept in memory for a rollback.
 const KEPT_VALUE_BYTES_MAX: usize = 1 << 10;
 /// The memory that a log keeps for the next transaction.
 const SPARE_STEPS_MAX: usize = 64;
@@ -105,7 +105,7 @@ fn name_of(db: u8, key: &[u8]) -> u64 {
 
 /// The stamp of changes that a rollback makes. Nothing has expired for them.
 fn stamp_of(version: Version) -> Stamp {
-    Stamp { version, time: TimeMs(i64::MIN), home: Home::NONE, access: 0 }
+    Stamp { version, time: TimeMs(i64::MIN), location: Location::NONE, access: 0 }
 }
 
 /// Keeps a large buffer from doubling.
@@ -316,22 +316,22 @@ impl Partition {
         SPARE_STEPS_MAX < self.undo.steps.len() && self.pager.headroom().is_used_up()
     }
 
-    /// The value of an entry by its home, if it is spilled or that is worth it.
-    fn by_home(&self, db: u8, entry: &EntryRef<'_>) -> Option<Former> {
+    /// The value of an entry by its location, if it is spilled or that is worth it.
+    fn by_location(&self, db: u8, entry: &EntryRef<'_>) -> Option<Former> {
         let is_large = || {
             KEPT_VALUE_BYTES_MAX < entry.value_bytes()
                 || (self.is_log_pressed() && SPILLED_BYTES_MIN <= entry.value_bytes())
         };
         let is_worth = || is_large() && self.is_spillable(entry);
-        (entry.home().is_known() && (matches!(entry.stored(), Stored::Spilled) || is_worth()))
+        (entry.location().is_known() && (matches!(entry.stored(), Stored::Spilled) || is_worth()))
             .then(|| Former::Spilled(entry.kind(), entry.value_bytes() as u32, self.db(db).fields_deadline(entry)))
     }
 
-    /// Returns a function that tells whether a rollback would change the value of a key in place, or leave it without a home.
+    /// Returns a function that tells whether a rollback would change the value of a key in place, or leave it without a location.
     /// Such a value must stay in memory.
     pub(crate) fn needed_for_rollback(&self) -> impl Fn(u8, &[u8]) -> bool + use<> {
         let is_in_place = |step: &&Step| match &step.saved {
-            Saved::Changed(meta, _, inverse) => !matches!(inverse, Inverse::Nothing) || !meta.home.is_known(),
+            Saved::Changed(meta, _, inverse) => !matches!(inverse, Inverse::Nothing) || !meta.location.is_known(),
             _ => false,
         };
         let steps = self.undo.steps.iter().filter(is_in_place);
@@ -349,10 +349,10 @@ impl Partition {
         let Some((_, entry)) = self.dbs[usize::from(db)].index().find_entry(hash_bytes(key), key) else {
             return self.undo.push(db, key, Saved::Absent);
         };
-        let former = self.by_home(db, &entry).unwrap_or_else(|| match entry.stored() {
+        let former = self.by_location(db, &entry).unwrap_or_else(|| match entry.stored() {
             Stored::Inline(bytes) => Former::Inline(self.undo.store(bytes)),
             Stored::Int(number) => Former::Int(number),
-            Stored::Spilled => unreachable!("a spilled value has a home"),
+            Stored::Spilled => unreachable!("a spilled value has a location"),
             Stored::Boxed(_) => Former::Moved(None, entry.value_bytes() as u32),
         });
         if self.db(db).is_moving_to_pages() && self.db(db).is_paging(key) {
@@ -367,7 +367,7 @@ impl Partition {
         let entry = self.index(db).entry(self.find(db, key)?);
         let Stored::Boxed(value) = entry.stored() else { return None };
         let value_bytes = if let Value::List(list) = value { list.expanded_bytes() } else { value.bytes() };
-        let has_inverse = || !value.is_paged() && !self.undo.covers(db, key) && self.by_home(db, &entry).is_none();
+        let has_inverse = || !value.is_paged() && !self.undo.covers(db, key) && self.by_location(db, &entry).is_none();
         let bytes =
             if LARGE_STEP_BYTES_MIN <= value_bytes && has_inverse() { Inverse::estimate(value, effect) } else { 0 };
         (LARGE_STEP_BYTES_MIN <= bytes).then_some(bytes)
@@ -421,10 +421,10 @@ impl Partition {
         let entry = self.dbs[usize::from(db)].index().entry(place);
         let former = match entry.stored() {
             Stored::Boxed(value) => self
-                .by_home(db, &entry)
+                .by_location(db, &entry)
                 .or_else(|| Some(Former::Copied(Box::new(value.cheap_copy()?), entry.value_bytes() as u32))),
             // An inverse would keep the changed string from spilling.
-            _ if self.is_log_pressed() => self.by_home(db, &entry),
+            _ if self.is_log_pressed() => self.by_location(db, &entry),
             _ => None,
         };
         let Some(former) = former else { return false };

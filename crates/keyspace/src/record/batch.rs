@@ -12,11 +12,11 @@ use base::codec::{put_bytes, put_varint};
 use base::{PartitionId, Reader, Truncated, Version};
 use journal::{RecordHead, RecordKind};
 use smallvec::SmallVec;
-use values::home::Home;
+use values::location::Location;
 use values::value::{Kind, read_kind};
 
-/// A larger record is the home only of a value that is most of it, because reading a value reads its whole record.
-const SHARED_HOME_BYTES_MAX: usize = 8 << 10;
+/// A larger record is the location only of a value that is most of it, because reading a value reads its whole record.
+const SHARED_LOCATION_BYTES_MAX: usize = 8 << 10;
 
 /// What a record changes in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,10 +67,10 @@ pub fn encode_several<'a>(batches: impl Iterator<Item = Batch<'a>> + Clone) -> V
     body
 }
 
-/// The home for a value in a record of this size: `home`, or `Home::NONE` if reading it back would cost too much.
+/// The location for a value in a record of this size: `location`, or `Location::NONE` if reading it back would cost too much.
 #[inline]
-pub fn home_in(home: Home, body_bytes: usize, value_bytes: usize) -> Home {
-    if body_bytes <= SHARED_HOME_BYTES_MAX.max(2 * value_bytes) { home } else { Home::NONE }
+pub fn location_in(location: Location, body_bytes: usize, value_bytes: usize) -> Location {
+    if body_bytes <= SHARED_LOCATION_BYTES_MAX.max(2 * value_bytes) { location } else { Location::NONE }
 }
 
 /// One value written out whole, by a merge or before it is spilled.

@@ -1,6 +1,6 @@
 //! Reading spilled values: those that are only in the journal.
 //!
-//! An index entry stores its value's home: the position of the record that holds the value. That record is a batch,
+//! An index entry stores its value's location: the position of the record that holds the value. That record is a batch,
 //! with the value inside an effect, or a record of images. Deliberately not here: putting the value back into its entry
 //! (`Partition::make_resident`).
 
@@ -60,14 +60,14 @@ impl Spilled {
     }
 }
 
-/// The home of an entry, and about the bytes of that record.
+/// The location of an entry, and about the bytes of that record.
 pub(crate) fn record_of(entry: &Entry) -> (Position, usize) {
     /// The record's head, an expiry, and a revision or a media type.
     const FRAME_BYTES: usize = 160;
-    (Position::unpack(entry.home().0), FRAME_BYTES + entry.text_bytes())
+    (Position::unpack(entry.location().0), FRAME_BYTES + entry.text_bytes())
 }
 
-/// Finds the wanted value in the body of its home record.
+/// Finds the wanted value in the body of its location record.
 fn value_in<'a>(head: &RecordHead, body: &'a [u8], wanted: &Spilled) -> Result<Option<&'a [u8]>, base::Truncated> {
     if head.kind == RecordKind::Image {
         let mut reader = Reader::new(body);
@@ -104,7 +104,7 @@ pub type Fetch<'f> = dyn FnMut(&Spilled) -> Result<SharedBytes, ReadError> + 'f;
 ///
 /// # Errors
 /// The record is damaged, or does not hold the value. `Journal(SegmentUnknown)`: merge has removed the segment
-/// meanwhile, and the key has another home or none.
+/// meanwhile, and the key has another location or none.
 pub fn read(journal: &Journal, wanted: &Spilled, mode: ReadMode) -> Result<Option<SharedBytes>, ReadError> {
     let read = || read_with(wanted, |position, bytes, buffer| journal.read_expecting(position, bytes, mode, buffer));
     if mode == ReadMode::Wait { env::waiting(Wait::Disk, read) } else { read() }

@@ -4,17 +4,17 @@
 //! ```text
 //! database of names     {bucket}b                  properties of the bucket, a string
 //!                       {bucket}c                  its settings, a string
-//!                       {bucket}n<first>           a run of names, each with the number of its `null` version
-//!                       {bucket}o<first>           a run of blobs: names from `first` up to the next run
-//!                       {bucket}p<upload:16><first>  a run of the parts of an upload, by number
-//!                       {bucket}u<first>           a run of uploads without a name: name, 0, id of 16 bytes
-//!                       {bucket}v<first>           a run of earlier versions and delete markers: see `version_entry`
+//!                       {bucket}n<first>           a block of names, each with the number of its `null` version
+//!                       {bucket}o<first>           a block of blobs: names from `first` up to the next block
+//!                       {bucket}p<upload:16><first>  a block of the parts of an upload, by number
+//!                       {bucket}u<first>           a block of uploads without a name: name, 0, id of 16 bytes
+//!                       {bucket}v<first>           a block of earlier versions and delete markers: see `version_entry`
 //!                       {ACCESSKEY}k               an access key of the S3 API, a string
 //!                       {PLACEMENT}s               the number of copies of a blob file in a cluster, an integer; 0 means all
 //! database of bodies    {bucket}<number:8>         the bytes of a small blob, or the list of a large one's files: strings
 //! ```
 //!
-//! A partition keeps the keys of the database of names in order, so a range search finds the run that holds a name. The
+//! A partition keeps the keys of the database of names in order, so a range search finds the block that holds a name. The
 //! braces are a hash tag: they put each key into the slot of its bucket.
 //!
 //! Deliberately not here: the content of properties and records (`commands/src/blobs`).
@@ -25,7 +25,7 @@ use base::BlobFileId;
 pub const BUCKET_BYTES_MAX: usize = 63;
 /// Longest name of a blob, as in S3.
 pub const NAME_BYTES_MAX: usize = 1024;
-/// Longest record of a blob. A run may exceed its size limit by one name and its record.
+/// Longest record of a blob. A block may exceed its size limit by one name and its record.
 pub const RECORD_BYTES_MAX: usize = 12 << 10;
 
 /// The key with the number of copies of a blob file. Its partition is that of the text in braces.
@@ -84,8 +84,8 @@ impl<'b> List<'b> {
         }
     }
 
-    /// The key of the run that begins with this name.
-    pub(crate) fn run_key(self, first: &[u8]) -> Vec<u8> {
+    /// The key of the block that begins with this name.
+    pub(crate) fn block_key(self, first: &[u8]) -> Vec<u8> {
         match self {
             List::Blobs(bucket) => key_of(bucket, &[b"o", first]),
             List::Parts(bucket, upload) => key_of(bucket, &[b"p", &upload.0, first]),
@@ -154,14 +154,14 @@ pub(crate) fn owner_of(key: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&inner[..end], &inner[end + 1..]))
 }
 
-/// The bucket that a run's key belongs to. `None` if the key is not that of a run with records of blobs.
-pub fn bucket_of_run(key: &[u8]) -> Option<&[u8]> {
+/// The bucket that a block's key belongs to. `None` if the key is not that of a block with records of blobs.
+pub fn bucket_of_block(key: &[u8]) -> Option<&[u8]> {
     let (bucket, rest) = owner_of(key)?;
     matches!(rest.first(), Some(b'o' | b'p' | b'u' | b'v')).then_some(bucket)
 }
 
-/// The name that an entry of the run with this key stands for, in a message.
-pub fn name_in_run(key: &[u8], entry: &[u8]) -> String {
+/// The name that an entry of the block with this key stands for, in a message.
+pub fn name_in_block(key: &[u8], entry: &[u8]) -> String {
     let is_version = owner_of(key).is_some_and(|(_, rest)| rest.starts_with(b"v"));
     match split_version_entry(entry).filter(|_| is_version) {
         Some((name, _)) => format!("{} (an earlier version)", String::from_utf8_lossy(&name)),
@@ -201,12 +201,12 @@ mod tests {
     #[test]
     fn all_keys_of_a_bucket_are_in_its_slot() {
         let lists = [List::Blobs(b"photos"), List::Parts(b"photos", BlobFileId([b'}'; 16])), List::Uploads(b"photos")];
-        let runs = lists.map(|list| list.run_key(b"a{x}b"));
-        for key in [bucket_key(b"photos"), settings_key(b"photos"), body_key(b"photos", 7)].iter().chain(&runs) {
+        let blocks = lists.map(|list| list.block_key(b"a{x}b"));
+        for key in [bucket_key(b"photos"), settings_key(b"photos"), body_key(b"photos", 7)].iter().chain(&blocks) {
             assert_eq!(slot_of(key), slot_of(b"photos"));
         }
         assert_eq!(owner_of(&bucket_key(b"photos")), Some((&b"photos"[..], &b"b"[..])));
-        assert!(runs.is_sorted() && runs.iter().all(|key| is_of_bucket(key)));
+        assert!(blocks.is_sorted() && blocks.iter().all(|key| is_of_bucket(key)));
         for name in ["LARDER0123456789", "5LPIYB2NV0B6LM2FQ3ZK", "Abc"] {
             assert!(!is_of_bucket(&access_key_key(name.as_bytes())));
         }

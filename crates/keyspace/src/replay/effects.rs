@@ -7,7 +7,7 @@ use super::ReplayError;
 use crate::database::Stamp;
 use crate::index::entry::Stored;
 use crate::partition::Partition;
-use crate::record::batch::home_in;
+use crate::record::batch::location_in;
 use crate::record::fetch::{Fetch, Spilled};
 use crate::shard::share::is_selected;
 use base::Reader;
@@ -90,9 +90,9 @@ impl<'b> BatchReplay<'b> {
             Effect::Expire { .. } | Effect::Revise { .. } => None,
             _ => effect.key().filter(|_| !effect.is_blind()).map(|key| (db, key)),
         };
-        let home = home_in(self.stamp.home, self.record_bytes, effect.put_bytes());
+        let location = location_in(self.stamp.location, self.record_bytes, effect.put_bytes());
         let Some((read_db, key)) = read else {
-            return Ok(partition.apply(db, effect, &Stamp { home, ..self.stamp }).map(drop)?);
+            return Ok(partition.apply(db, effect, &Stamp { location, ..self.stamp }).map(drop)?);
         };
         self.make_room(partition, (read_db, key));
         let page_bytes = partition.page_bytes();

@@ -199,7 +199,7 @@ pub struct CommitReport<'t> {
     pub flushes: bool,
     /// The connection that changed the keys; 0 is the node itself.
     pub origin: u64,
-    /// Its record, if that has the notices. See [`Listener::note`].
+    /// Its record, if that has the notices. See [`Listener::to_journal`].
     pub record: Option<RecordId>,
     /// The report must not reach clients before the journal is as durable up to this position as the sync mode
     /// promises.
@@ -248,7 +248,7 @@ pub trait Listener: Send + Sync {
 
     /// What the record of a transaction must contain for that, if anything. It is stored as a receipt. Called before the record
     /// is appended, under the same conditions as [`Listener::on_commit`].
-    fn note(&self, _record: RecordId, _interests: Interests, _notices: &[Notice]) -> Option<Vec<u8>> {
+    fn to_journal(&self, _record: RecordId, _interests: Interests, _notices: &[Notice]) -> Option<Vec<u8>> {
         None
     }
 }

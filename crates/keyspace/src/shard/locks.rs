@@ -1,10 +1,10 @@
 //! Locks on keys, which transactions over several shards hold between their steps (ADR 0058).
 //!
 //! ```text
-//! slot 7   lock a (held) ◄ lock b (held) ◄ pass a ◄ lock a, b         each slot has a queue of tickets
+//! slot 7   lock a (held) ◄ lock b (held) ◄ share a ◄ lock a, b         each slot has a queue of tickets
 //! ```
-//! A command runs unless one of its keys is locked. If one is, it queues for a *pass*, which keeps later transactions out but
-//! lets other commands in. So neither commands nor transactions starve. A command that may use any key needs a *wide* pass.
+//! A command runs unless one of its keys is locked. If one is, it queues for a *shared lock*, which keeps later transactions out but
+//! lets other commands in. So neither commands nor transactions starve. A command that may use any key needs a shared lock on all keys.
 //!
 //! Deliberately not here: the transactions (`sharding::transactions`). Only a leader has locks, and only in memory.
 //!
@@ -34,9 +34,9 @@ pub enum Mode {
     /// Excludes commands and transactions.
     Lock,
     /// Excludes only transactions.
-    Pass,
+    Shared,
     /// The same for all keys, whichever it names.
-    WidePass,
+    SharedAll,
 }
 
 /// The locks of one replica.
@@ -55,9 +55,9 @@ struct Table {
     /// The locks, whether held or not.
     locks: BTreeSet<u64>,
     held_locks: BTreeSet<u64>,
-    /// The passes that wait no longer.
-    held_passes: BTreeSet<u64>,
-    wide_passes: BTreeSet<u64>,
+    /// The shared locks that wait no longer.
+    held_shared: BTreeSet<u64>,
+    shared_all: BTreeSet<u64>,
     wakers: BTreeMap<u64, Waker>,
     /// See [`KeyLocks::defer`].
     deferred: BTreeSet<Ready>,
@@ -104,9 +104,9 @@ impl Table {
     fn is_turn_of(&self, Ticket { number, keys, .. }: &Ticket, mode: Mode) -> bool {
         let leads = |slot| is_leading(&self.queues[&slot], index_of(&self.queues[&slot], *number));
         match mode {
-            Mode::Lock => self.wide_passes.range(..number).next().is_none() && keys.slots().all(leads),
-            Mode::Pass => keys.slots().all(leads),
-            Mode::WidePass => self.locks.range(..number).next().is_none(),
+            Mode::Lock => self.shared_all.range(..number).next().is_none() && keys.slots().all(leads),
+            Mode::Shared => keys.slots().all(leads),
+            Mode::SharedAll => self.locks.range(..number).next().is_none(),
         }
     }
 
@@ -155,7 +155,7 @@ impl KeyLocks {
             if mode == Mode::Lock {
                 self.hold(&mut table, ticket.number);
             } else {
-                table.held_passes.insert(ticket.number);
+                table.held_shared.insert(ticket.number);
             }
             Poll::Ready(())
         })
@@ -172,8 +172,8 @@ impl KeyLocks {
         }
         match mode {
             Mode::Lock => _ = table.locks.insert(number),
-            Mode::WidePass => _ = table.wide_passes.insert(number),
-            Mode::Pass => {}
+            Mode::SharedAll => _ = table.shared_all.insert(number),
+            Mode::Shared => {}
         }
         Ticket { locks: Arc::clone(self), number, keys }
     }
@@ -230,7 +230,7 @@ impl Ticket {
     pub fn try_extend(&mut self, slots: &KeySet) -> bool {
         let mut table = self.locks.table.lock();
         let is_held = |Place { number, .. }: &Place| {
-            *number != self.number && (table.held_locks.contains(number) || table.held_passes.contains(number))
+            *number != self.number && (table.held_locks.contains(number) || table.held_shared.contains(number))
         };
         if slots.slots().filter_map(|slot| table.queues.get(&slot)).flatten().any(is_held) {
             return false;
@@ -241,25 +241,25 @@ impl Ticket {
         true
     }
 
-    /// Turns a lock into a pass. Returns the [deferred](KeyLocks::defer) keys, whose commands must be tried again.
+    /// Turns a lock into a shared one. Returns the [deferred](KeyLocks::defer) keys, whose commands must be tried again.
     pub fn downgrade(&self) -> BTreeSet<Ready> {
         let mut table = self.locks.table.lock();
         self.change(&mut table, |queue, index| queue[index].is_lock = false);
-        table.held_passes.insert(self.number);
+        table.held_shared.insert(self.number);
         std::mem::take(&mut table.deferred)
     }
 
     fn change(&self, table: &mut Table, change: impl Fn(&mut Queue, usize)) {
-        let Table { queues, locks, held_locks, held_passes, wide_passes, wakers, .. } = table;
+        let Table { queues, locks, held_locks, held_shared, shared_all, wakers, .. } = table;
         wakers.remove(&self.number);
         held_locks.remove(&self.number);
-        held_passes.remove(&self.number);
+        held_shared.remove(&self.number);
         self.locks.is_used.store(!held_locks.is_empty(), Ordering::Relaxed);
         let mut woken: Vec<u64> = Vec::new();
         if locks.remove(&self.number) {
-            woken.extend(wide_passes.range(..locks.first().copied().unwrap_or(u64::MAX)));
-        } else if wide_passes.remove(&self.number) {
-            woken.extend(locks.range(..wide_passes.first().copied().unwrap_or(u64::MAX)));
+            woken.extend(shared_all.range(..locks.first().copied().unwrap_or(u64::MAX)));
+        } else if shared_all.remove(&self.number) {
+            woken.extend(locks.range(..shared_all.first().copied().unwrap_or(u64::MAX)));
         }
         for slot in self.keys.slots() {
             let queue = queues.get_mut(&slot).expect("a ticket is in the queues of its slots");
@@ -332,11 +332,11 @@ mod tests {
     }
 
     #[test]
-    fn tickets_are_served_in_order_and_passes_together() {
+    fn tickets_are_served_in_order_and_shared_ones_together() {
         let locks = Arc::<KeyLocks>::default();
         let first = locks.seize(slots([1, 2]));
         let mut waiting =
-            [Mode::Pass, Mode::Pass, Mode::Lock, Mode::Pass].map(|mode| Task::new(&locks, slots([2, 3]), mode));
+            [Mode::Shared, Mode::Shared, Mode::Lock, Mode::Shared].map(|mode| Task::new(&locks, slots([2, 3]), mode));
         assert!(waiting.iter_mut().all(|one| one.poll().is_none()));
         assert!(locks.has_slot(2) && !locks.has_slot(3));
         first.downgrade();
@@ -366,11 +366,11 @@ mod tests {
     }
 
     #[test]
-    fn a_wide_pass_waits_for_all_earlier_locks_and_delays_all_later_ones() {
+    fn a_shared_lock_on_all_keys_waits_for_all_earlier_locks_and_delays_all_later_ones() {
         let locks = Arc::<KeyLocks>::default();
         let first = locks.seize(keys("a"));
         let (mut wide, mut later) =
-            (Task::new(&locks, KeySet::default(), Mode::WidePass), Task::new(&locks, keys("b"), Mode::Lock));
+            (Task::new(&locks, KeySet::default(), Mode::SharedAll), Task::new(&locks, keys("b"), Mode::Lock));
         assert!(wide.poll().is_none() && later.poll().is_none());
         drop(first);
         let wide = wide.poll().unwrap();
@@ -383,7 +383,7 @@ mod tests {
     fn a_lock_grows_past_the_tickets_that_wait_but_not_past_those_that_are_held() {
         let locks = Arc::<KeyLocks>::default();
         let (mut own, other) = (locks.seize(slots([1])), locks.seize(slots([2])));
-        let _pass = Task::new(&locks, slots([3]), Mode::Pass).poll().unwrap();
+        let _shared = Task::new(&locks, slots([3]), Mode::Shared).poll().unwrap();
         let mut waiting = Task::new(&locks, slots([2, 4]), Mode::Lock);
         assert!(waiting.poll().is_none());
         assert!(!own.try_extend(&slots([2, 5])) && !own.try_extend(&slots([3])) && !locks.has_slot(5));

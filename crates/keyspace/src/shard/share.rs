@@ -18,7 +18,7 @@ use base::{DB_COUNT, DbId, PartitionId, Reader, Truncated, Version};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use values::databases::{CATALOG_DB, CATALOG_PARTITION, LIBRARY_DB, annotations_db, bodies_db};
 use values::effect::Effect;
-use values::home::Home;
+use values::location::Location;
 
 /// The row with the share.
 pub const SHARE_ROW: &[u8] = b"shard:share";
@@ -217,8 +217,14 @@ impl Partition {
 
     /// Stores [`Share::NONE`] without a batch, which would use up a version. A checkpoint must follow.
     pub fn store_empty_share(&mut self) {
-        let meta =
-            Meta { version: Version(0), home: Home::NONE, expires: None, revision: 1, access: 0, size: KeptSize::NONE };
+        let meta = Meta {
+            version: Version(0),
+            location: Location::NONE,
+            expires: None,
+            revision: 1,
+            access: 0,
+            size: KeptSize::NONE,
+        };
         self.restore(CATALOG_DB, SHARE_ROW, Payload::Int(Share::NONE.bits() as i64), &meta);
     }
 }

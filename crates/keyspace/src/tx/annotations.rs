@@ -240,7 +240,7 @@ fn put_following(
         | Effect::Bloom { .. }
         | Effect::TransferOut { .. }
         | Effect::TransferIn { .. }
-        | Effect::Run { .. } => effect::put_delete(more, db, annotation),
+        | Effect::NameBlock { .. } => effect::put_delete(more, db, annotation),
         Effect::Expire { expires, .. } => effect::put_expire(more, db, annotation, *expires),
         Effect::Hash { change: HashChange::Set(fields), .. } => {
             put_written(

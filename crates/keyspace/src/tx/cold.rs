@@ -91,7 +91,7 @@ impl Tx<'_> {
         Err(Stop::Unreadable)
     }
 
-    /// Lets the access clock of `key` survive an eviction (TOUCH). The key then stays in memory until the next pass has written it,
+    /// Lets the access clock of `key` survive an eviction (TOUCH). The key then stays in memory until the next writeback has written it,
     /// so this does nothing while memory is short.
     pub fn keep_access(&mut self, found: FoundKey, key: &[u8]) {
         if self.keyspace.has_cold_keys() && !self.is_short_of_memory() {

@@ -15,7 +15,7 @@ use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated, Version};
 use values::databases::{LIBRARY_DB, annotations_db};
 use values::effect::{Effect, put_expires, read_expires};
-use values::home::Home;
+use values::location::Location;
 use values::value::read_kind;
 
 /// Reads the next effect, which must change one key. Returns that key, and the bytes of the effect.
@@ -148,7 +148,7 @@ impl Tx<'_> {
         while !reader.is_empty() {
             let (key, kind, expires) = (reader.bytes()?, read_kind(&mut reader)?, read_expires(&mut reader)?);
             let (version, revision) = (Version(reader.varint()?), (reader.varint()? as u32).max(1));
-            let stamp = Stamp { version, time: BEGINNING, home: Home::PENDING, access: self.clock.fresh() };
+            let stamp = Stamp { version, time: BEGINNING, location: Location::PENDING, access: self.clock.fresh() };
             partition.apply(db, &Effect::PutImage { key, kind, expires, image: reader.bytes()? }, &stamp)?;
             partition.apply(db, &Effect::Revise { key, revision }, &stamp)?;
             if let value @ [_, ..] = reader.bytes()? {

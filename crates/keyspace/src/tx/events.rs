@@ -61,7 +61,7 @@ impl Tx<'_> {
         let notices = &self.rare.as_ref().filter(|rare| !rare.notices.is_empty())?.notices;
         let first = self.parts.iter().find(|part| part.effect_count > 0)?;
         let record = RecordId { partition: first.guard.id(), version: first.guard.version().next() };
-        let note = self.keyspace.listener()?.note(record, self.interests, notices)?;
+        let note = self.keyspace.listener()?.to_journal(record, self.interests, notices)?;
         self.add_receipt(&note);
         Some(record)
     }

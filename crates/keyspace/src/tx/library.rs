@@ -87,7 +87,7 @@ mod tests {
     use crate::partition::Partition;
     use base::{DB_COUNT, Reader, TimeMs, Version};
     use values::effect::{Effect, put_swap};
-    use values::home::Home;
+    use values::location::Location;
 
     #[test]
     fn no_number_leads_to_the_database_of_libraries() {
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn emptying_the_numbered_databases_leaves_libraries_alone() {
         let mut partition = Partition::new(LIBRARY_PARTITION);
-        let stamp = Stamp { version: Version(1), time: TimeMs(1), home: Home::NONE, access: 0 };
+        let stamp = Stamp { version: Version(1), time: TimeMs(1), location: Location::NONE, access: 0 };
         let mut effects = Vec::new();
         effect::put_string(&mut effects, LIBRARY_DB, b"library", None, b"code");
         for db in 0..DB_COUNT as u8 {

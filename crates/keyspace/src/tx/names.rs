@@ -10,18 +10,18 @@ use base::BlobFileId;
 use std::ops::ControlFlow;
 use values::databases::{BODIES_DB, NAMES_DB};
 use values::effect;
-use values::effect::run::{put_blob_files, put_run_cut, put_run_put, put_run_remove};
-use values::run::Run;
+use values::effect::name_block::{put_blob_files, put_block_cut, put_block_put, put_block_remove};
+use values::name_block::NameBlock;
 use values::value::{Kind, Value};
 
-/// A longer run is split in two.
-const RUN_BYTES_MAX: usize = 32 << 10;
-/// A shorter run is joined with the next one, if both together are not longer than `JOINED_BYTES_MAX`.
-const RUN_BYTES_MIN: usize = 8 << 10;
+/// A longer block is split in two.
+const BLOCK_BYTES_MAX: usize = 32 << 10;
+/// A shorter block is joined with the next one, if both together are not longer than `JOINED_BYTES_MAX`.
+const BLOCK_BYTES_MIN: usize = 8 << 10;
 const JOINED_BYTES_MAX: usize = 24 << 10;
-/// Spilled runs that a walk asks for at once.
-const FETCHED_RUNS_MAX: usize = 16;
-/// Runs that stay in memory when a walk reads them under its locks.
+/// Spilled blocks that a walk asks for at once.
+const FETCHED_BLOCKS_MAX: usize = 16;
+/// Blocks that stay in memory when a walk reads them under its locks.
 const WALKED_BYTES_MAX: usize = 8 << 20;
 
 /// How a walk through names continues.
@@ -133,8 +133,8 @@ impl Tx<'_> {
     /// `Spilled`, `Unreadable`.
     pub fn blob(&mut self, list: List<'_>, name: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
         let part = self.part_of(list.bucket());
-        let Some(key) = self.run_with(part, list, name) else { return Ok(None) };
-        Ok(self.run(part, &key)?.and_then(|run| run.record(name)).map(<[u8]>::to_vec))
+        let Some(key) = self.block_with(part, list, name) else { return Ok(None) };
+        Ok(self.block(part, &key)?.and_then(|block| block.record(name)).map(<[u8]>::to_vec))
     }
 
     /// Sets the record of a name.
@@ -143,17 +143,17 @@ impl Tx<'_> {
     /// As [`Tx::blob`]. Nothing was changed.
     pub fn put_blob(&mut self, list: List<'_>, name: &[u8], record: &[u8]) -> Result<(), Stop> {
         let part = self.part_of(list.bucket());
-        // A name before the first run goes into a new run that starts at the empty name.
-        let key = self.run_with(part, list, name).unwrap_or_else(|| list.run_key(b""));
-        self.run(part, &key)?;
-        self.change_unannotated(part, |out| put_run_put(out, &key, name, record));
-        let run = self.run(part, &key)?.expect("it has at least this name");
-        if RUN_BYTES_MAX < run.image().len() && 1 < run.count() {
-            let (first, second) = second_half(run);
+        // A name before the first block goes into a new block that starts at the empty name.
+        let key = self.block_with(part, list, name).unwrap_or_else(|| list.block_key(b""));
+        self.block(part, &key)?;
+        self.change_unannotated(part, |out| put_block_put(out, &key, name, record));
+        let block = self.block(part, &key)?.expect("it has at least this name");
+        if BLOCK_BYTES_MAX < block.image().len() && 1 < block.count() {
+            let (first, second) = second_half(block);
             self.change_unannotated(part, |out| {
-                effect::put_image(out, NAMES_DB, &list.run_key(&first), Kind::Run, None, &second);
+                effect::put_image(out, NAMES_DB, &list.block_key(&first), Kind::NameBlock, None, &second);
             });
-            self.change_unannotated(part, |out| put_run_cut(out, &key, &first));
+            self.change_unannotated(part, |out| put_block_cut(out, &key, &first));
         }
         Ok(())
     }
@@ -164,28 +164,28 @@ impl Tx<'_> {
     /// As [`Tx::blob`]. Nothing was changed.
     pub fn remove_blob(&mut self, list: List<'_>, name: &[u8]) -> Result<bool, Stop> {
         let part = self.part_of(list.bucket());
-        let Some(key) = self.run_with(part, list, name) else { return Ok(false) };
-        if self.run(part, &key)?.and_then(|run| run.record(name)).is_none() {
+        let Some(key) = self.block_with(part, list, name) else { return Ok(false) };
+        if self.block(part, &key)?.and_then(|block| block.record(name)).is_none() {
             return Ok(false);
         }
-        self.change_unannotated(part, |out| put_run_remove(out, &key, name));
-        self.join_run(part, list, &key)?;
+        self.change_unannotated(part, |out| put_block_remove(out, &key, name));
+        self.join_block(part, list, &key)?;
         Ok(true)
     }
 
-    /// Joins a short run with the next one, unless that would have to be read from disk.
-    fn join_run(&mut self, part: usize, list: List<'_>, key: &[u8]) -> Result<(), Stop> {
-        let Some(run) = self.run(part, key)? else { return Ok(()) };
-        let mut joined = run.image().to_vec();
-        let Some(next) = self.run_after(part, list, key).filter(|_| joined.len() < RUN_BYTES_MIN) else {
+    /// Joins a short block with the next one, unless that would have to be read from disk.
+    fn join_block(&mut self, part: usize, list: List<'_>, key: &[u8]) -> Result<(), Stop> {
+        let Some(block) = self.block(part, key)? else { return Ok(()) };
+        let mut joined = block.image().to_vec();
+        let Some(next) = self.block_after(part, list, key).filter(|_| joined.len() < BLOCK_BYTES_MIN) else {
             return Ok(());
         };
         if self.peek_at(part, NAMES_DB, &next).is_none_or(|(found, _)| found.is_spilled) {
             return Ok(());
         }
-        joined.extend_from_slice(self.run(part, &next)?.map_or(&[], Run::image));
+        joined.extend_from_slice(self.block(part, &next)?.map_or(&[], NameBlock::image));
         if joined.len() <= JOINED_BYTES_MAX {
-            self.change_unannotated(part, |out| effect::put_image(out, NAMES_DB, key, Kind::Run, None, &joined));
+            self.change_unannotated(part, |out| effect::put_image(out, NAMES_DB, key, Kind::NameBlock, None, &joined));
             self.change_unannotated(part, |out| effect::put_delete(out, NAMES_DB, &next));
         }
         Ok(())
@@ -206,40 +206,40 @@ impl Tx<'_> {
     ) -> Result<(), Stop> {
         let part = self.part_of(list.bucket());
         let mut from = from.to_vec();
-        let mut next = self.run_from(part, list, &from);
+        let mut next = self.block_from(part, list, &from);
         while let Some(key) = next {
             if WALKED_BYTES_MAX < self.read_bytes() {
                 self.spill_read_values();
             }
-            self.want_runs(part, list, &key);
-            let Some(run) = self.run(part, &key)? else { return Ok(()) };
-            let (mut index, mut walk) = (run.index_from(&from), Walk::On);
-            while walk == Walk::On && index < run.count() {
-                let (name, record) = run.at(index);
+            self.want_blocks(part, list, &key);
+            let Some(block) = self.block(part, &key)? else { return Ok(()) };
+            let (mut index, mut walk) = (block.index_from(&from), Walk::On);
+            while walk == Walk::On && index < block.count() {
+                let (name, record) = block.at(index);
                 walk = each(name, record);
                 index += 1;
             }
             next = match walk {
                 Walk::End => return Ok(()),
-                Walk::On => self.run_after(part, list, &key),
+                Walk::On => self.block_after(part, list, &key),
                 Walk::To(name) => {
                     assert!(from <= name, "a walk goes on, not back");
                     from = name;
-                    self.run_from(part, list, &from)
+                    self.block_from(part, list, &from)
                 }
             };
         }
         Ok(())
     }
 
-    /// If the run at `key` is spilled, also requests the following runs, because the walk will need them.
-    fn want_runs(&mut self, part: usize, list: List<'_>, key: &[u8]) {
-        if self.reads_in_place || self.has_changes() || !self.is_run_spilled(part, key) {
+    /// If the block at `key` is spilled, also requests the following blocks, because the walk will need them.
+    fn want_blocks(&mut self, part: usize, list: List<'_>, key: &[u8]) {
+        if self.reads_in_place || self.has_changes() || !self.is_block_spilled(part, key) {
             return;
         }
-        let all = list.run_key(b"");
+        let all = list.block_key(b"");
         let following = self.parts[part].guard.blobs.name_keys(key).skip(1).take_while(|key| key.starts_with(&all));
-        let keys: Vec<Vec<u8>> = following.take(FETCHED_RUNS_MAX - 1).map(<[u8]>::to_vec).collect();
+        let keys: Vec<Vec<u8>> = following.take(FETCHED_BLOCKS_MAX - 1).map(<[u8]>::to_vec).collect();
         for key in keys {
             if let Some((found @ FoundKey { is_spilled: true, .. }, _)) = self.peek_at(part, NAMES_DB, &key) {
                 let wanted = self.spilled_at(found);
@@ -248,43 +248,43 @@ impl Tx<'_> {
         }
     }
 
-    fn is_run_spilled(&self, part: usize, key: &[u8]) -> bool {
+    fn is_block_spilled(&self, part: usize, key: &[u8]) -> bool {
         self.resident_at(part, NAMES_DB, key).is_some_and(|(found, _)| found.is_spilled)
     }
 
-    /// The key of the run whose range contains `name`. `None` if no run starts at or before it.
-    fn run_with(&self, part: usize, list: List<'_>, name: &[u8]) -> Option<Vec<u8>> {
-        let key = self.parts[part].guard.blobs.name_key_before(&list.run_key(name))?;
-        (*list.run_key(b"") <= *key).then(|| key.to_vec())
+    /// The key of the block whose range contains `name`. `None` if no block starts at or before it.
+    fn block_with(&self, part: usize, list: List<'_>, name: &[u8]) -> Option<Vec<u8>> {
+        let key = self.parts[part].guard.blobs.name_key_before(&list.block_key(name))?;
+        (*list.block_key(b"") <= *key).then(|| key.to_vec())
     }
 
-    /// The key of the run at which a walk from `name` starts: the one whose range contains `name`, or else the first
-    /// run.
-    fn run_from(&self, part: usize, list: List<'_>, name: &[u8]) -> Option<Vec<u8>> {
-        self.run_with(part, list, name).or_else(|| self.run_after(part, list, &list.run_key(b"")))
+    /// The key of the block at which a walk from `name` starts: the one whose range contains `name`, or else the first
+    /// block.
+    fn block_from(&self, part: usize, list: List<'_>, name: &[u8]) -> Option<Vec<u8>> {
+        self.block_with(part, list, name).or_else(|| self.block_after(part, list, &list.block_key(b"")))
     }
 
-    /// The key of the next run of the list.
-    fn run_after(&self, part: usize, list: List<'_>, key: &[u8]) -> Option<Vec<u8>> {
+    /// The key of the next block of the list.
+    fn block_after(&self, part: usize, list: List<'_>, key: &[u8]) -> Option<Vec<u8>> {
         let next = self.parts[part].guard.blobs.name_keys(key).find(|next| *next != key)?;
-        next.starts_with(&list.run_key(b"")).then(|| next.to_vec())
+        next.starts_with(&list.block_key(b"")).then(|| next.to_vec())
     }
 
     /// Removes all names of a list.
     pub fn remove_list(&mut self, list: List<'_>) {
-        let (part, all) = (self.part_of(list.bucket()), list.run_key(b""));
+        let (part, all) = (self.part_of(list.bucket()), list.block_key(b""));
         let keys = self.parts[part].guard.blobs.name_keys(&all).take_while(|key| key.starts_with(&all));
         for key in keys.map(<[u8]>::to_vec).collect::<Vec<_>>() {
             self.change_unannotated(part, |out| effect::put_delete(out, NAMES_DB, &key));
         }
     }
 
-    fn run(&mut self, part: usize, key: &[u8]) -> Result<Option<&Run>, Stop> {
+    fn block(&mut self, part: usize, key: &[u8]) -> Result<Option<&NameBlock>, Stop> {
         let Some((found, _)) = self.peek_at(part, NAMES_DB, key) else { return Ok(None) };
         self.ensure_resident(key, found)?;
         match self.entry(found).stored() {
-            Stored::Boxed(Value::Run(run)) => Ok(Some(run)),
-            _ => unreachable!("names are in runs, and this one was read"),
+            Stored::Boxed(Value::NameBlock(block)) => Ok(Some(block)),
+            _ => unreachable!("names are in blocks, and this one was read"),
         }
     }
 
@@ -338,14 +338,14 @@ impl Tx<'_> {
     }
 }
 
-/// The first name of a run's second half, and the image of that half.
-fn second_half(run: &Run) -> (Vec<u8>, Vec<u8>) {
-    let half = run.image().len() / 2;
+/// The first name of a block's second half, and the image of that half.
+fn second_half(block: &NameBlock) -> (Vec<u8>, Vec<u8>) {
+    let half = block.image().len() / 2;
     let (mut index, mut bytes) = (0, 0);
-    while index + 1 < run.count() && (index == 0 || bytes < half) {
-        let (name, record) = run.at(index);
+    while index + 1 < block.count() && (index == 0 || bytes < half) {
+        let (name, record) = block.at(index);
         bytes += name.len() + record.len();
         index += 1;
     }
-    (run.at(index).0.to_vec(), run.image_from(index).to_vec())
+    (block.at(index).0.to_vec(), block.image_from(index).to_vec())
 }

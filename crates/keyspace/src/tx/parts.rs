@@ -15,7 +15,7 @@ use journal::{Appended, Journal, RecordHead, RecordKind};
 use parking_lot::MutexGuard;
 use std::ops::{Deref, DerefMut};
 use values::effect::{self, Effect};
-use values::home::Home;
+use values::location::Location;
 use values::table::Place;
 
 /// The capacity of a new effect buffer. It holds a typical put without growing.
@@ -28,9 +28,9 @@ pub(super) struct Part<'a> {
     pub(super) id: PartitionId,
     pub(super) effects: Vec<u8>,
     pub(super) effect_count: u32,
-    /// Set while the only effect is a put: its home can be set without finding the key again.
+    /// Set while the only effect is a put: its location can be set without finding the key again.
     pub(super) single_put: Option<(u8, Place)>,
-    /// Whether an effect puts a whole value, so that the record is its home.
+    /// Whether an effect puts a whole value, so that the record is its location.
     pub(super) has_puts: bool,
     /// The value of a large string, if its put is the only effect. These bytes belong at the end of `effects`, but are
     /// not copied there.
@@ -69,7 +69,7 @@ impl<'a> Part<'a> {
     pub(super) fn delete_unneeded(&mut self, time: TimeMs) {
         self.attach_value();
         self.single_put = None;
-        let stamp = Stamp { version: self.guard.version().next(), time, home: Home::PENDING, access: 0 };
+        let stamp = Stamp { version: self.guard.version().next(), time, location: Location::PENDING, access: 0 };
         for (db, string) in self.guard.job_bodies.take_unneeded() {
             let name = string.string_name();
             if self.guard.find(db, &name).is_some() {
@@ -98,19 +98,19 @@ impl<'a> Part<'a> {
         self.finish(appended, self.effects.len());
     }
 
-    /// Advances the version and sets the homes, after the changes were appended in a record of this size.
+    /// Advances the version and sets the locations, after the changes were appended in a record of this size.
     #[inline]
     pub(super) fn finish(&mut self, appended: Appended, body_bytes: usize) {
         let version = self.guard.version().next();
         self.guard.set_version(version);
         self.guard.revealed = appended.end;
-        let home = Home(appended.start.pack());
+        let location = Location(appended.start.pack());
         match self.single_put {
             Some((db, place)) => {
                 let value_bytes = self.detached.as_ref().map_or(self.effects.len(), |_| body_bytes);
-                self.guard.db_mut(db).set_home(place, batch::home_in(home, body_bytes, value_bytes));
+                self.guard.db_mut(db).set_location(place, batch::location_in(location, body_bytes, value_bytes));
             }
-            None if self.has_puts => self.guard.set_homes(&self.effects, home, body_bytes),
+            None if self.has_puts => self.guard.set_locations(&self.effects, location, body_bytes),
             None => {}
         }
     }

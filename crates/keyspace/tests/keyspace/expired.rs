@@ -4,7 +4,7 @@
 use base::{PartitionId, Reader, TimeMs, Version};
 use keyspace::database::Stamp;
 use keyspace::partition::ExpiredCounts;
-use keyspace::{Home, Partition};
+use keyspace::{Location, Partition};
 use values::effect::{self, Effect};
 
 struct Bench {
@@ -22,7 +22,7 @@ impl Bench {
         let mut bytes = Vec::new();
         encode(&mut bytes);
         self.version += 1;
-        let stamp = Stamp { version: Version(self.version), time: TimeMs(now), home: Home::NONE, access: 0 };
+        let stamp = Stamp { version: Version(self.version), time: TimeMs(now), location: Location::NONE, access: 0 };
         let mut reader = Reader::new(&bytes);
         let (db, effect) = Effect::decode(&mut reader).expect("an effect made here");
         self.partition.apply(db, &effect, &stamp).expect("an effect made here");
@@ -85,7 +85,7 @@ fn a_live_flush_leaves_keys_and_deadlines_to_be_freed_elsewhere() {
     for key in [&b"a"[..], b"b"] {
         bench.at(0, |out| effect::put_string(out, 0, key, Some(TimeMs(5)), b"v"));
     }
-    let stamp = Stamp { version: Version(3), time: TimeMs(0), home: Home::PENDING, access: 0 };
+    let stamp = Stamp { version: Version(3), time: TimeMs(0), location: Location::PENDING, access: 0 };
     assert_eq!(bench.partition.apply(0, &Effect::FlushDb, &stamp).expect("it applies").removed, 2);
     let garbage = bench.partition.take_garbage();
     assert_eq!(format!("{garbage:?}"), "[Flushed(Flushed(2 keys))]");

@@ -1,4 +1,4 @@
-//! Names of blobs against a sorted map: long lists are cut into runs and joined again, and walks see every name.
+//! Names of blobs against a sorted map: long lists are cut into blocks and joined again, and walks see every name.
 
 use base::{BlobFileId, DbId, TimeMs};
 use env::Clock;
@@ -28,29 +28,29 @@ impl World {
         World { keyspace: Keyspace::new(4), journal }
     }
 
-    fn with<R>(&self, run: impl FnOnce(&mut Tx<'_>) -> R) -> R {
+    fn with<R>(&self, block: impl FnOnce(&mut Tx<'_>) -> R) -> R {
         let clock = AccessClock { seconds: 1, frequency: None, random: 1 };
         let begin = Begin { db: DbId(0), now: TimeMs(1), clock, no_touch: false };
         let (mut spare, ids) = (Vec::new(), [self.keyspace.partition_of(BUCKET)]);
         let mut tx = Tx::begin(&self.keyspace, &self.journal, &ids, begin, &mut spare);
         tx.read_in_place();
-        let result = run(&mut tx);
+        let result = block(&mut tx);
         tx.commit(&mut Vec::new());
         result
     }
 
-    fn run_count(&self) -> usize {
+    fn block_count(&self) -> usize {
         self.keyspace.lock(self.keyspace.partition_of(BUCKET)).index(NAMES_DB).len()
     }
 
-    /// Spills all runs.
+    /// Spills all blocks.
     fn spill(&self) {
         let mut partition = self.keyspace.lock(self.keyspace.partition_of(BUCKET));
         let keys: Vec<Vec<u8>> = partition.blobs.name_keys(b"").map(<[u8]>::to_vec).collect();
         for key in keys {
             let place = partition.find(NAMES_DB, &key).expect("it was just listed");
-            if !partition.index(NAMES_DB).entry(place).home().is_known() {
-                partition.write_home(NAMES_DB, place, &self.journal, TimeMs(1));
+            if !partition.index(NAMES_DB).entry(place).location().is_known() {
+                partition.write_location(NAMES_DB, place, &self.journal, TimeMs(1));
             }
             partition.spill(NAMES_DB, place);
         }
@@ -74,15 +74,15 @@ fn name(number: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_long_list_is_cut_into_runs_that_join_again_and_no_name_is_missed() {
+fn a_long_list_is_cut_into_blocks_that_join_again_and_no_name_is_missed() {
     let (world, mut model) = (World::new(), BTreeMap::new());
     for number in 0..6_000 {
         let record = vec![b'r'; (number % 90) as usize];
         world.with(|tx| tx.put_blob(BLOBS, &name(number), &record)).unwrap();
         model.insert(name(number), record);
     }
-    let run_count = world.run_count();
-    assert!((10..60).contains(&run_count), "{run_count} runs");
+    let block_count = world.block_count();
+    assert!((10..60).contains(&block_count), "{block_count} blocks");
     let all = |model: &BTreeMap<Vec<u8>, Vec<u8>>| model.clone().into_iter().collect::<Vec<_>>();
     assert_eq!(world.names_from(b""), all(&model));
     world.spill();
@@ -95,7 +95,7 @@ fn a_long_list_is_cut_into_runs_that_join_again_and_no_name_is_missed() {
     }
     assert_eq!(world.names_from(b""), all(&model));
     assert_eq!(world.with(|tx| tx.blob(BLOBS, &name(5_995))), Ok(model.get(&name(5_995)).cloned()));
-    assert!(world.run_count() < 5, "{} runs for 10 names", world.run_count());
+    assert!(world.block_count() < 5, "{} blocks for 10 names", world.block_count());
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_walk_skips_to_the_name_that_it_is_told() {
 }
 
 #[test]
-fn spilled_runs_are_asked_for_together() {
+fn spilled_blocks_are_asked_for_together() {
     let world = World::new();
     for number in 0..6_000 {
         world.with(|tx| tx.put_blob(BLOBS, &name(number), &[b'r'; 90])).unwrap();

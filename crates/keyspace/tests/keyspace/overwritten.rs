@@ -3,14 +3,14 @@
 use base::{PartitionId, TimeMs, Version};
 use journal::{Position, SegmentId};
 use keyspace::database::Stamp;
-use keyspace::{Home, Partition};
+use keyspace::{Location, Partition};
 use std::collections::BTreeMap;
 
 const KEY: &[u8] = b"key";
 
-/// What can be observed of the key and of its homes: version, home, revision, access clock, value, live bytes by
+/// What can be observed of the key and of its locations: version, location, revision, access clock, value, live bytes by
 /// segment.
-type Seen = (Version, Home, u32, u32, String, BTreeMap<u32, u64>);
+type Seen = (Version, Location, u32, u32, String, BTreeMap<u32, u64>);
 
 fn seen(partition: &Partition) -> Seen {
     let place = partition.find(0, KEY).expect("it was put");
@@ -18,7 +18,7 @@ fn seen(partition: &Partition) -> Seen {
     let meta = entry.meta();
     let mut live = BTreeMap::new();
     partition.each_live(|segment, bytes| *live.entry(segment).or_default() += bytes);
-    (meta.version, meta.home, meta.revision, meta.access, format!("{:?}", entry.stored()), live)
+    (meta.version, meta.location, meta.revision, meta.access, format!("{:?}", entry.stored()), live)
 }
 
 /// Puts each value in a batch of its own, as a transaction does. Returns what is observed after each.
@@ -28,12 +28,12 @@ fn overwrite(values: &[&[u8]], expires: [Option<TimeMs>; 2]) -> Vec<Seen> {
     for (index, value) in values.iter().enumerate() {
         let number = index as u32 + 1;
         let (version, access) = (Version(number.into()), number);
-        let stamp = Stamp { version, time: TimeMs(0), home: Home::PENDING, access };
+        let stamp = Stamp { version, time: TimeMs(0), location: Location::PENDING, access };
         // Two puts in one batch count as one write.
         partition.put_string(0, KEY, expires[0], b"before", &stamp);
         let place = partition.put_string(0, KEY, expires[1], value, &stamp);
         let position = Position { segment: SegmentId(1 + number / 3), offset: number * 64 };
-        partition.db_mut(0).set_home(place, Home(position.pack()));
+        partition.db_mut(0).set_location(place, Location(position.pack()));
         assert_eq!(partition.next_deadline(), expires[1]);
         assert_eq!(partition.index(0).entry(place).expires(), expires[1]);
         states.push(seen(&partition));
@@ -63,7 +63,7 @@ fn where_a_string_is_overwritten_is_not_to_be_seen() {
 fn an_expired_key_that_is_overwritten_starts_again() {
     let mut partition = Partition::new(PartitionId(0));
     for (time, revision) in [(1, 1), (2, 2), (3, 3), (13, 1)] {
-        let stamp = Stamp { version: Version(time as u64), time: TimeMs(time), home: Home::NONE, access: 0 };
+        let stamp = Stamp { version: Version(time as u64), time: TimeMs(time), location: Location::NONE, access: 0 };
         partition.put_string(0, KEY, Some(TimeMs(time + 10)), b"value", &stamp);
         assert_eq!(seen(&partition).2, revision);
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! take version and position ─► for each database: buckets, a few per lock ─► root, synced
-//!                                 or a pass: its changes ─► a key file ─► merges ─► its files, synced
+//!                                 or a writeback: its changes ─► a key file ─► merges ─► its files, synced
 //! ```
 //! Deliberately not here: when a checkpoint is written, and its installation (`checkpointer.rs`).
 
@@ -12,7 +12,7 @@ use crate::state::checkpoints::CheckpointError;
 use base::PartitionId;
 use env::{Clock, File};
 use keyspace::checkpoint::{BlockWriter, Header};
-use keyspace::database::Pass;
+use keyspace::database::Writeback;
 use keyspace::key_file::HeldFile;
 use keyspace::{PHYSICAL_DB_COUNT, Partition};
 use std::sync::Arc;
@@ -110,15 +110,16 @@ impl<'w> DraftWriter<'w> {
 
     fn add_db(&mut self, db: u8) -> Result<(), CheckpointError> {
         let node = self.node;
-        let _turn = node.key_store().lock_passes(self.draft.header.partition);
+        let _turn = node.key_store().lock_writebacks(self.draft.header.partition);
         self.choose_whole(db);
-        let (pass, is_empty) = {
+        let (writeback, is_empty) = {
             let (mut partition, pieces) = (self.lock(), node.checkpoints.pieces);
-            let pass = partition.begin_checkpoint_pass(db, self.plan.filed_bytes_min, pieces, node.clock.wall_ms());
-            (pass, partition.index(db).is_empty())
+            let writeback =
+                partition.begin_checkpoint_writeback(db, self.plan.filed_bytes_min, pieces, node.clock.wall_ms());
+            (writeback, partition.index(db).is_empty())
         };
-        // A flush during the pass leaves few keys, and no files.
-        let is_done = pass.map_or(Ok(is_empty), |pass| self.add_pass(db, pass))?;
+        // A flush during the writeback leaves few keys, and no files.
+        let is_done = writeback.map_or(Ok(is_empty), |writeback| self.add_writeback(db, writeback))?;
         if is_done { Ok(()) } else { self.add_buckets(db) }
     }
 
@@ -136,12 +137,12 @@ impl<'w> DraftWriter<'w> {
     }
 
     /// Writes the changes of `db` into a key file, and lists its files in the root. Returns false if the database was flushed meanwhile.
-    fn add_pass(&mut self, db: u8, mut pass: Pass) -> Result<bool, CheckpointError> {
-        let written = self.run_pass(db, &mut pass);
-        self.draft.journaled_bytes += pass.home_bytes;
+    fn add_writeback(&mut self, db: u8, mut writeback: Writeback) -> Result<bool, CheckpointError> {
+        let written = self.run_writeback(db, &mut writeback);
+        self.draft.journaled_bytes += writeback.location_bytes;
         let (list, has_cold_keys) = {
             let mut partition = self.lock();
-            (partition.end_pass(pass, written.is_ok()), partition.db(db).has_cold_keys())
+            (partition.end_writeback(writeback, written.is_ok()), partition.db(db).has_cold_keys())
         };
         let Some(mut list) = written.map(|()| list)? else { return Ok(false) };
         // The housekeeper merges the files of cold keys between the cycles, because that can take long.
@@ -162,10 +163,10 @@ impl<'w> DraftWriter<'w> {
         Ok(true)
     }
 
-    fn run_pass(&mut self, db: u8, pass: &mut Pass) -> Result<(), CheckpointError> {
+    fn run_writeback(&mut self, db: u8, writeback: &mut Writeback) -> Result<(), CheckpointError> {
         loop {
-            let is_left = self.lock().continue_pass(pass, Some(&mut self.root));
-            pass.write(self.node.key_store(), is_left)?;
+            let is_left = self.lock().continue_writeback(writeback, Some(&mut self.root));
+            writeback.write(self.node.key_store(), is_left)?;
             self.write_added(db)?;
             if !is_left {
                 return Ok(());
@@ -186,10 +187,10 @@ impl<'w> DraftWriter<'w> {
             for _ in 0..BUCKETS_PER_LOCK {
                 let mut unjournaled: Vec<Vec<u8>> = Vec::new();
                 partition.index(db).scan(cursor, |entry| {
-                    unjournaled.extend(self.root.needs_home(&entry).then(|| entry.key().to_vec()));
+                    unjournaled.extend(self.root.needs_location(&entry).then(|| entry.key().to_vec()));
                 });
                 for key in unjournaled {
-                    self.write_home(&mut partition, db, &key);
+                    self.write_location(&mut partition, db, &key);
                 }
                 cursor = self.root.add_bucket(&partition, db, cursor);
                 let is_full = BLOCK_BYTES <= self.root.pending_bytes() || self.root.has_large();
@@ -207,10 +208,11 @@ impl<'w> DraftWriter<'w> {
 
     /// Appends a larger value to the journal, if it is not there yet. If the journal is full, the value is written into
     /// the checkpoint instead.
-    fn write_home(&mut self, partition: &mut Partition, db: u8, key: &[u8]) {
-        let place =
-            partition.find_resident(db, key).filter(|place| self.root.needs_home(&partition.index(db).entry(*place)));
-        let write = |place| partition.write_home(db, place, &self.node.journal, self.node.clock.wall_ms());
+    fn write_location(&mut self, partition: &mut Partition, db: u8, key: &[u8]) {
+        let place = partition
+            .find_resident(db, key)
+            .filter(|place| self.root.needs_location(&partition.index(db).entry(*place)));
+        let write = |place| partition.write_location(db, place, &self.node.journal, self.node.clock.wall_ms());
         self.draft.journaled_bytes += place.and_then(write).unwrap_or(0);
     }
 

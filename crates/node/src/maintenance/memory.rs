@@ -673,7 +673,7 @@ impl Node {
         if !partition.is_spillable(&entry) {
             return 0;
         }
-        if !entry.home().is_known() && partition.write_home(db, place, &self.journal, now).is_none() {
+        if !entry.location().is_known() && partition.write_location(db, place, &self.journal, now).is_none() {
             return 0;
         }
         let bytes = partition.spill(db, place) as u64;

@@ -16,7 +16,7 @@ use journal::{Position, Record, RecordKind, SegmentId, SegmentInfo};
 use keyspace::partition::PageCursor;
 use keyspace::record::batch::{self, Batch, Image};
 use keyspace::replay::is_page;
-use keyspace::{Home, Kind};
+use keyspace::{Kind, Location};
 use parking_lot::MutexGuard;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -195,18 +195,18 @@ impl Node {
         if is_page(record) {
             return Ok(());
         }
-        let home = Home(at.pack());
+        let location = Location(at.pack());
         if record.head.kind == RecordKind::Image {
             let mut reader = Reader::new(record.body);
             while let Ok(image) = Image::decode(&mut reader) {
-                self.merge_value(record.head.partition, &image, home, pace)?;
+                self.merge_value(record.head.partition, &image, location, pace)?;
             }
             return Ok(());
         }
         let batches = batch::batches(&record.head, record.body);
         for Batch { partition, version, effects } in batches.map_err(|_| "a record's body does not match its kind")? {
             for ((db, key), (kind, image)) in last_puts(effects) {
-                self.merge_value(partition, &Image { db, key, version, kind, image }, home, pace)?;
+                self.merge_value(partition, &Image { db, key, version, kind, image }, location, pace)?;
             }
         }
         Ok(())
@@ -216,12 +216,12 @@ impl Node {
         &self,
         id: base::PartitionId,
         image: &Image<'_>,
-        home: Home,
+        location: Location,
         pace: &mut Pace,
     ) -> Result<(), journal::BoxError> {
         let mut partition = self.keyspace.lock(id);
-        partition.load_if_at(image.db, image.key, home)?;
-        let moved = partition.move_home(image, home, &self.journal, self.clock.wall_ms());
+        partition.load_if_at(image.db, image.key, location)?;
+        let moved = partition.move_location(image, location, &self.journal, self.clock.wall_ms());
         drop(partition);
         let Some(bytes) = moved else {
             pace.is_aborted = true;

@@ -37,7 +37,7 @@ impl Node {
     pub(crate) fn page_victim(&self, partition: &mut Partition, db: u8, key: &[u8], place: Place) -> Option<u64> {
         let (writer, entry) = (self.page_writer(), partition.index(db).entry(place));
         let bytes = self.bytes_to_page(db, &entry).filter(|_| self.journal.refusal().is_none())?;
-        let (heap_bytes, has_home) = (entry.heap_bytes() as u64, entry.home().is_known());
+        let (heap_bytes, has_location) = (entry.heap_bytes() as u64, entry.location().is_known());
         if bytes <= PROMPT_PAGES_MAX * writer.page_bytes_max as usize || entry.kind() == Kind::String {
             let before = partition.used_bytes();
             if partition.begin_paging(db, place, &writer) {
@@ -53,7 +53,7 @@ impl Node {
             }
         }
         // Reads can bring in collections faster than they are converted.
-        (partition.db(db).is_paging(key) || !has_home || !self.throttles_writes()).then_some(0)
+        (partition.db(db).is_paging(key) || !has_location || !self.throttles_writes()).then_some(0)
     }
 
     /// The memory that the running conversion will free. `None` if none is running.

@@ -270,8 +270,8 @@ impl Node {
             let mut cursor = 0;
             for bucket_count in 1.. {
                 let mut examine = |entry: EntryRef<'_>| {
-                    if entry.home().is_known() && is_damaged(Position::unpack(entry.home().0)) {
-                        found.push((partition.wanted(db, &entry), Position::unpack(entry.home().0)));
+                    if entry.location().is_known() && is_damaged(Position::unpack(entry.location().0)) {
+                        found.push((partition.wanted(db, &entry), Position::unpack(entry.location().0)));
                     }
                 };
                 // A key file that cannot be read is reported by itself, and its keys keep their segments.
@@ -321,13 +321,13 @@ impl Node {
         }
         let Some(place) = partition.find(wanted.db, &wanted.key) else { return Ok(true) };
         let entry = partition.index(wanted.db).entry(place);
-        if entry.home().0 != wanted.position.pack() {
+        if entry.location().0 != wanted.position.pack() {
             return Ok(true);
         }
         if matches!(entry.stored(), Stored::Spilled) {
             return Ok(false);
         }
-        let written = partition.write_home(wanted.db, place, &self.journal, self.clock.wall_ms());
+        let written = partition.write_location(wanted.db, place, &self.journal, self.clock.wall_ms());
         written.map(|_| true).ok_or(NoCopy::DiskFull)
     }
 

@@ -18,15 +18,15 @@ use blobs::{ReadError, Store};
 use env::{Disk, ReadMode};
 use journal::{Offline, Position, Record, RecordKind, SegmentId};
 use keyspace::index::entry::{EntryRef, Stored};
-use keyspace::record::names::{body_key, bucket_of_run, name_in_run};
+use keyspace::record::names::{body_key, bucket_of_block, name_in_block};
 use keyspace::record::{batch, fetch};
 use keyspace::{BODIES_DB, NAMES_DB, Partition, Spilled, Value, checkpoint};
 use replication::{Entries, LogEnd};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use values::effect::Effect;
-use values::effect::run::RunChange;
-use values::run::Run;
+use values::effect::name_block::NameBlockChange;
+use values::name_block::NameBlock;
 
 /// The result of reading all blobs.
 #[derive(Debug, Default)]
@@ -205,9 +205,9 @@ impl Check {
         let Some(partition) = self.checkpoint(id)? else { return Ok(()) };
         let mut files = Vec::new();
         partition.index(NAMES_DB).each(|entry| {
-            let Some(bucket) = bucket_of_run(entry.key()) else { return };
+            let Some(bucket) = bucket_of_block(entry.key()) else { return };
             let image = match entry.stored() {
-                Stored::Boxed(Value::Run(run)) => run.image().to_vec(),
+                Stored::Boxed(Value::NameBlock(block)) => block.image().to_vec(),
                 // `inspect::check` reports one that cannot be read.
                 Stored::Spilled => match self.spilled(id, NAMES_DB, &entry) {
                     Some(image) => image,
@@ -215,7 +215,7 @@ impl Check {
                 },
                 _ => return,
             };
-            let Ok(run) = Run::decode(&image) else { return };
+            let Ok(run) = NameBlock::decode(&image) else { return };
             for (name, record) in (0..run.count()).map(|index| run.at(index)) {
                 let mut list = |number| self.body(&partition, &body_key(bucket, number));
                 put_files(&mut files, entry.key(), name, (self.files_of)(record, &mut list));
@@ -305,8 +305,8 @@ impl Tail {
             while !reader.is_empty() {
                 match Effect::decode(&mut reader) {
                     Ok((BODIES_DB, Effect::PutString { key, value, .. })) => _ = bodies.insert(key, value),
-                    Ok((_, Effect::Run { key, change: RunChange::Put { name, record } })) => {
-                        let Some(bucket) = bucket_of_run(key) else { continue };
+                    Ok((_, Effect::NameBlock { key, change: NameBlockChange::Put { name, record } })) => {
+                        let Some(bucket) = bucket_of_block(key) else { continue };
                         let mut list = |number| {
                             let list_key = body_key(bucket, number);
                             let found = bodies.get(&list_key[..]).map(|list| list.to_vec());
@@ -332,9 +332,9 @@ impl Tail {
 }
 
 fn put_files(out: &mut Vec<(BlobFileId, Named)>, key: &[u8], name: &[u8], files: Option<Vec<(BlobFileId, u64)>>) {
-    let bucket = bucket_of_run(key).unwrap_or_default();
+    let bucket = bucket_of_block(key).unwrap_or_default();
     for (id, bytes) in files.unwrap_or_default() {
-        let name = format!("{}/{}", String::from_utf8_lossy(bucket), name_in_run(key, name));
+        let name = format!("{}/{}", String::from_utf8_lossy(bucket), name_in_block(key, name));
         out.push((id, Named { name, bytes: Some(bytes) }));
     }
 }

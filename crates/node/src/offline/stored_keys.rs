@@ -13,13 +13,13 @@ use env::Disk;
 use journal::{Offline, RecordHead};
 use keyspace::index::entry::{EntryRef, Stored};
 use keyspace::record::batch;
-use keyspace::record::names::bucket_of_run;
+use keyspace::record::names::bucket_of_block;
 use keyspace::{NAMES_DB, Partition, Value};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use values::effect::Effect;
+use values::effect::name_block::NameBlockChange;
 use values::effect::queue::QueueChange;
-use values::effect::run::RunChange;
 
 /// The most names that are followed.
 pub const NAMES_MAX: usize = 100_000;
@@ -77,7 +77,8 @@ impl StoredKeys {
         match *effect {
             Effect::FlushDb => self.names.retain(|(of, in_db, _)| (*of, *in_db) != (id, db)),
             Effect::Delete { key } => _ = self.names.remove(&(id, db, key.to_vec())),
-            Effect::Run { key, change: RunChange::Put { .. } } | Effect::Queue { key, change: QueueChange::Add(_) } => {
+            Effect::NameBlock { key, change: NameBlockChange::Put { .. } }
+            | Effect::Queue { key, change: QueueChange::Add(_) } => {
                 self.insert(id, db, key);
             }
             Effect::Queue { .. } | Effect::Expire { .. } | Effect::Revise { .. } => {}
@@ -105,6 +106,6 @@ impl StoredKeys {
 fn is_data(db: u8, entry: &EntryRef<'_>) -> bool {
     match entry.stored() {
         Stored::Boxed(Value::Queue(queue)) => queue.jobs(None).next().is_some(),
-        _ => db != NAMES_DB || bucket_of_run(entry.key()).is_some(),
+        _ => db != NAMES_DB || bucket_of_block(entry.key()).is_some(),
     }
 }

@@ -701,9 +701,9 @@ impl Node {
         let mut partition = self.keyspace.lock(self.keyspace.partition_of(name));
         let Some(place) = partition.find(0, name) else { return };
         let entry = partition.index(0).entry(place);
-        let (has_home, is_here) = (entry.home().is_known(), !matches!(entry.stored(), Stored::Spilled));
-        if !has_home && is_here {
-            partition.write_home(0, place, &self.journal, self.clock.wall_ms()).expect("room");
+        let (has_location, is_here) = (entry.location().is_known(), !matches!(entry.stored(), Stored::Spilled));
+        if !has_location && is_here {
+            partition.write_location(0, place, &self.journal, self.clock.wall_ms()).expect("room");
         }
         if is_here {
             partition.spill(0, place);

@@ -136,7 +136,7 @@ impl<'c> Callee<'c> {
         session.is_secure = call.is_secure;
         session.expected_share = call.expected_share;
         session.probes = call.probes;
-        session.lent_subscriptions = call.subscriptions.as_deref().cloned().map(Box::new);
+        session.copied_subscriptions = call.subscriptions.as_deref().cloned().map(Box::new);
         session.may_stray = call.may_stray;
         session.debugs = call.debugs.then_some(engine::DebugMode::Apart);
         session.protocol = if call.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };

@@ -330,7 +330,7 @@ impl Executor {
                 },
                 Err(Stop::Locked(keys)) => {
                     drop(pass.take());
-                    pass = Some(self.await_keys(keys, Mode::Pass, progress.sender, transport).await?);
+                    pass = Some(self.await_keys(keys, Mode::Shared, progress.sender, transport).await?);
                 }
                 Err(Stop::LockAll) => progress.locks_all = true,
                 done => return done,

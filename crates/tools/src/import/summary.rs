@@ -107,7 +107,7 @@ fn kind_index(kind: Kind) -> usize {
         Kind::Queue => 6,
         Kind::Json => 7,
         Kind::Bloom => 8,
-        Kind::Run => unreachable!("it is in no database of keys"),
+        Kind::NameBlock => unreachable!("it is in no database of keys"),
     }
 }
 

@@ -59,7 +59,7 @@ impl Gathered {
             Kind::Set => put_head(out, Tag::SetAdd, db, key),
             Kind::SortedSet => put_head(out, Tag::SortedSetPut, db, key),
             Kind::List => return self.put_push(out, End::Back, db, key),
-            Kind::String | Kind::Stream | Kind::Queue | Kind::Run | Kind::Json | Kind::Bloom => {
+            Kind::String | Kind::Stream | Kind::Queue | Kind::NameBlock | Kind::Json | Kind::Bloom => {
                 unreachable!("none is made of such elements")
             }
         }

@@ -6,7 +6,7 @@
 use super::directory::At;
 use super::map::PageMap;
 use super::page::{Element, Page};
-use crate::home::Home;
+use crate::location::Location;
 use elsa::FrozenVec;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -19,8 +19,8 @@ const RECENT_BYTES_MAX: usize = 16 << 10;
 /// The memory of a copy beside its bytes.
 const COPY_BYTES: usize = 32;
 
-/// The pager's number, the generation of its journal, and the home.
-type RecordId = (u64, u64, Home);
+/// The pager's number, the generation of its journal, and the location.
+type RecordId = (u64, u64, Location);
 
 thread_local!(static RECENT: RefCell<VecDeque<(RecordId, Arc<Page>)>> = const { RefCell::new(VecDeque::new()) });
 
@@ -68,7 +68,7 @@ impl PageMap {
     /// Reads a page that is not resident, and leaves it so.
     #[cold]
     pub(super) fn borrow(&self, at: At) -> Option<Arc<Page>> {
-        let id = (self.pager.number, self.pager.journal().generation(), self.slot(at).home);
+        let id = (self.pager.number, self.pager.journal().generation(), self.slot(at).location);
         RECENT.with_borrow_mut(|recent| {
             let known = recent.iter().position(|(other, _)| *other == id).and_then(|index| recent.remove(index));
             let page = known.map(|(_, page)| page).or_else(|| self.try_read(at).map(Arc::new))?;

@@ -12,7 +12,7 @@
 use super::directory::{At, Slot};
 use super::map::PageMap;
 use super::page::Page;
-use crate::home::Home;
+use crate::location::Location;
 use crate::value::{Kind, Value};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
@@ -136,17 +136,18 @@ impl PageRange {
 impl PageMap {
     /// Has the changed pages whose base is at a selected position written whole.
     pub fn forget_bases(&mut self, is_selected: impl Fn(Position) -> bool) {
-        let needs_it =
-            |slot: &Slot| !slot.home.is_known() && slot.base.is_known() && is_selected(Position::unpack(slot.base.0));
+        let needs_it = |slot: &Slot| {
+            !slot.location.is_known() && slot.base.is_known() && is_selected(Position::unpack(slot.base.0))
+        };
         let all = std::iter::successors((!self.is_empty()).then(At::default), |at| self.next(*at));
         for at in all.filter(|at| needs_it(self.slot(*at))).collect::<Vec<_>>() {
             self.count_out(at);
-            self.slot_mut(at).base = Home::NONE;
+            self.slot_mut(at).base = Location::NONE;
             self.count_in(at);
         }
     }
 
-    /// Replaces a page with `body`, or without one with its resident copy. It then has no home. Returns false if there is no
+    /// Replaces a page with `body`, or without one with its resident copy. It then has no location. Returns false if there is no
     /// such copy, or if the body has another size.
     pub fn replace_page(&mut self, at: At, body: Option<&[u8]>) -> bool {
         let slot = self.slot(at);

@@ -1,18 +1,18 @@
 //! The directory of a map: what stays in memory of each page.
 //!
 //! ```text
-//! directory ─► branches of up to 256 slots ─► slot: lower bound of the keys, count, home, and the page if it is resident
+//! directory ─► branches of up to 256 slots ─► slot: lower bound of the keys, count, location, and the page if it is resident
 //! ```
 //! Branches and pages are shared and copied on write. So a checkpoint takes a snapshot by copying one pointer for each branch.
 //!
-//! Invariants: no branch is empty. A slot has a home, a resident page, or both. With both, they are equal. If a slot has a
-//! base, its home is a delta, and its resident page has the changes since that base.
+//! Invariants: no branch is empty. A slot has a location, a resident page, or both. With both, they are equal. If a slot has a
+//! base, its location is a delta, and its resident page has the changes since that base.
 
 use super::footprint::{Retained, block_bytes};
 use super::page::Page;
 use super::pager::Pager;
 use crate::error::ReadError;
-use crate::home::Home;
+use crate::location::Location;
 use journal::Position;
 use std::cell::Cell;
 use std::ops::Deref;
@@ -74,14 +74,14 @@ impl Deref for Bound {
 #[derive(Clone)]
 pub(super) struct Slot {
     pub low: Bound,
-    /// `Home::NONE` if the page has changed since it was written.
-    pub home: Home,
+    /// `Location::NONE` if the page has changed since it was written.
+    pub location: Location,
     pub count: u32,
     pub data_bytes: u32,
-    /// The bytes of its record, if it has a home.
+    /// The bytes of its record, if it has a location.
     pub record_bytes: u32,
-    /// The last whole record of the page, if it has changed little since; otherwise `Home::NONE`.
-    pub base: Home,
+    /// The last whole record of the page, if it has changed little since; otherwise `Location::NONE`.
+    pub base: Location,
     /// The `data_bytes` of that record.
     pub base_bytes: u16,
     pub page: OnceLock<Arc<Page>>,
@@ -94,18 +94,27 @@ impl Slot {
     pub fn of(low: Bound, page: Page) -> Slot {
         let (count, data_bytes) = (page.len() as u32, page.data_bytes() as u32);
         let page = OnceLock::from(Arc::new(page));
-        Slot { low, home: Home::NONE, count, data_bytes, record_bytes: 0, base: Home::NONE, base_bytes: 0, page }
+        Slot {
+            low,
+            location: Location::NONE,
+            count,
+            data_bytes,
+            record_bytes: 0,
+            base: Location::NONE,
+            base_bytes: 0,
+            page,
+        }
     }
 
     /// The records that it needs, with their bytes as `LiveBytes` counts them.
-    pub fn records(&self) -> impl Iterator<Item = (Home, u64)> + use<> {
+    pub fn records(&self) -> impl Iterator<Item = (Location, u64)> + use<> {
         let whole_bytes = |data_bytes: u32| u64::from(journal::HEAD_BYTES) + u64::from(data_bytes);
-        let home_bytes = if self.base.is_known() { self.record_bytes.into() } else { whole_bytes(self.data_bytes) };
-        let records = [(self.home, home_bytes), (self.base, whole_bytes(self.base_bytes.into()))];
-        records.into_iter().filter(|(home, _)| home.is_known())
+        let location_bytes = if self.base.is_known() { self.record_bytes.into() } else { whole_bytes(self.data_bytes) };
+        let records = [(self.location, location_bytes), (self.base, whole_bytes(self.base_bytes.into()))];
+        records.into_iter().filter(|(location, _)| location.is_known())
     }
 
-    /// Rebuilds its page from what was read at its home.
+    /// Rebuilds its page from what was read at its location.
     ///
     /// # Errors
     /// That is another page.
@@ -117,7 +126,7 @@ impl Slot {
         Page::decode(body)
             .ok()
             .filter(is_expected)
-            .ok_or(ReadError::NotThere { position: Position::unpack(self.home.0) })
+            .ok_or(ReadError::NotThere { position: Position::unpack(self.location.0) })
     }
 
     pub fn resident_bytes(&self) -> usize {
@@ -170,13 +179,13 @@ pub struct At {
     pub(super) slot: usize,
 }
 
-/// Identifies a page of a collection, together with its home.
+/// Identifies a page of a collection, together with its location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageId {
     /// Which of the collection's maps has it.
     pub map: usize,
     /// Its place in the directory of that map.
     pub at: At,
-    /// The generation of the journal in which the home is a position.
+    /// The generation of the journal in which the location is a position.
     pub generation: u64,
 }

@@ -21,7 +21,7 @@ pub struct MapExcerpt {
     pager: Arc<Pager>,
     generation: u64,
     _pin: SegmentPin,
-    /// In the order in which they are read. Only a page without a home is kept.
+    /// In the order in which they are read. Only a page without a location is kept.
     slots: VecDeque<Slot>,
     /// The first ones of these have been read ahead.
     ahead_count: usize,
@@ -46,7 +46,7 @@ impl MapExcerpt {
         let (mut slots, mut count) = (VecDeque::new(), 0);
         for at in std::iter::successors(first.map(|(at, _)| at), step) {
             let mut slot = map.slot(at).clone();
-            if slot.home.is_known() {
+            if slot.location.is_known() {
                 slot.page.take();
             }
             count += slot.count as usize;
@@ -111,6 +111,6 @@ impl MapExcerpt {
     fn read(&self, slot: &Slot) -> Result<Arc<super::page::Page>, ReadError> {
         let page = read_patiently(|| env::waiting(Wait::Disk, || self.pager.read(slot, ReadMode::Wait)))?;
         let page = page.filter(|_| self.pager.journal().generation() == self.generation);
-        page.map(Arc::new).ok_or(ReadError::NotThere { position: Position::unpack(slot.home.0) })
+        page.map(Arc::new).ok_or(ReadError::NotThere { position: Position::unpack(slot.location.0) })
     }
 }

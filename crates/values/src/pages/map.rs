@@ -18,7 +18,7 @@ use super::directory::{At, BRANCH_SLOTS_MAX, Bound, Branch, Slot};
 use super::page::{Element, Page};
 use super::pager::Pager;
 use super::residence::Sequence;
-use crate::home::Home;
+use crate::location::Location;
 use std::cell::{Cell, OnceCell};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -358,7 +358,7 @@ impl PageMap {
         }
     }
 
-    /// Changes a page, which then has no home. Its former home becomes its base, as long as the changes are few.
+    /// Changes a page, which then has no location. Its former location becomes its base, as long as the changes are few.
     fn change(&mut self, at: At, change: impl FnOnce(&mut Page)) {
         if self.page(at).is_none() {
             return;
@@ -373,15 +373,15 @@ impl PageMap {
         let page = Arc::make_mut(page);
         if !slot.base.is_known() {
             let has_deltas = || self.pager.headroom().formats().has_large_values;
-            let base_bytes = u16::try_from(slot.data_bytes).ok().filter(|_| slot.home.is_known() && has_deltas());
+            let base_bytes = u16::try_from(slot.data_bytes).ok().filter(|_| slot.location.is_known() && has_deltas());
             page.begin_changes(base_bytes.is_some());
-            (slot.base, slot.base_bytes) = (slot.home, base_bytes.unwrap_or(0));
+            (slot.base, slot.base_bytes) = (slot.location, base_bytes.unwrap_or(0));
         }
         change(page);
         if page.changes().is_none() {
-            slot.base = Home::NONE;
+            slot.base = Location::NONE;
         }
-        (slot.home, slot.count, slot.data_bytes) = (Home::NONE, page.len() as u32, page.data_bytes() as u32);
+        (slot.location, slot.count, slot.data_bytes) = (Location::NONE, page.len() as u32, page.data_bytes() as u32);
         self.count_in(at);
     }
 
@@ -458,7 +458,7 @@ impl PageMap {
         self.data_bytes += slot.data_bytes as usize;
         self.bound_bytes += slot.low.heap_bytes();
         self.pager.add_resident(slot.resident_bytes());
-        slot.records().for_each(|(home, bytes)| self.pager.live.lock().add(home, bytes));
+        slot.records().for_each(|(location, bytes)| self.pager.live.lock().add(location, bytes));
     }
 
     /// Subtracts a slot from all sums.
@@ -472,7 +472,7 @@ impl PageMap {
         self.data_bytes -= slot.data_bytes as usize;
         self.bound_bytes -= slot.low.heap_bytes();
         self.pager.remove_resident(slot.resident_bytes());
-        slot.records().for_each(|(home, bytes)| self.pager.live.lock().remove(home, bytes));
+        slot.records().for_each(|(location, bytes)| self.pager.live.lock().remove(location, bytes));
     }
 }
 
@@ -497,9 +497,9 @@ impl PageMap {
         }
     }
 
-    /// Makes a clone drop the pages that have a home, so that evicting them from the original frees their memory.
+    /// Makes a clone drop the pages that have a location, so that evicting them from the original frees their memory.
     pub fn release_written_pages(&mut self) {
-        let is_written = |slot: &Slot| slot.home.is_known() && slot.page.get().is_some();
+        let is_written = |slot: &Slot| slot.location.is_known() && slot.page.get().is_some();
         for branch in self.branches.iter_mut().filter(|branch| branch.slots.iter().any(is_written)) {
             let mut slots = branch.slots.to_vec();
             slots.iter_mut().filter(|slot| is_written(slot)).for_each(|slot| _ = slot.page.take());

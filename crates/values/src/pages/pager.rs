@@ -10,8 +10,8 @@ use super::page::Page;
 use super::record::{read_page, whole_record_bytes};
 use crate::error::ReadError;
 use crate::headroom::Headroom;
-use crate::home::segment_of;
 use crate::live::LiveBytes;
+use crate::location::segment_of;
 use base::{PartitionId, TimeMs, Version};
 use journal::{Appended, Journal, Position, ReadMode, RecordHead, RecordKind, Reserve};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -110,21 +110,21 @@ impl Pager {
         self.headroom().give(bytes);
     }
 
-    /// Reads a page from its home. `Ok(None)` only with `ReadMode::NoWait`, when it is not in the page cache.
+    /// Reads a page from its location. `Ok(None)` only with `ReadMode::NoWait`, when it is not in the page cache.
     ///
     /// # Errors
     /// A record is damaged, or holds another page.
     pub(super) fn read(&self, slot: &Slot, mode: ReadMode) -> Result<Option<Page>, ReadError> {
         let mut read =
             |position, bytes, buffer: &mut Vec<u8>| self.journal().read_expecting(position, bytes, mode, buffer);
-        let body = read_page(Position::unpack(slot.home.0), slot.record_bytes as usize, &mut read)?;
+        let body = read_page(Position::unpack(slot.location.0), slot.record_bytes as usize, &mut read)?;
         body.map(|body| slot.decode(&body)).transpose()
     }
 
     /// Starts to read the records of a page into the page cache.
     pub(super) fn read_ahead(&self, slot: &Slot) {
-        if slot.home.is_known() {
-            self.journal().read_ahead(Position::unpack(slot.home.0), slot.record_bytes as usize);
+        if slot.location.is_known() {
+            self.journal().read_ahead(Position::unpack(slot.location.0), slot.record_bytes as usize);
             self.read_base_ahead(slot);
         }
     }
@@ -145,7 +145,7 @@ impl Pager {
     /// Pins the segments with the records of these pages.
     pub(super) fn pin<'s>(&self, slots: impl Iterator<Item = &'s Slot>) -> SegmentPin {
         let mut segments = BTreeSet::new();
-        segments.extend(slots.flat_map(Slot::records).map(|(home, _)| segment_of(home)));
+        segments.extend(slots.flat_map(Slot::records).map(|(location, _)| segment_of(location)));
         let (pin, mut pins) = (Arc::new(segments), self.pins.lock());
         pins.retain(|pin| 0 < pin.strong_count());
         pins.push(Arc::downgrade(&pin));

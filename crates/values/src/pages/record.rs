@@ -9,7 +9,7 @@
 //! Deliberately not here: elements and changes (`page.rs`), and when a page gets a delta (`map.rs`).
 
 use crate::error::ReadError;
-use crate::home::Home;
+use crate::location::Location;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, SharedBytes};
 use journal::{Position, ReadNow, RecordKind};
@@ -32,7 +32,7 @@ pub(super) fn whole_record_bytes(data_bytes: u16) -> usize {
 }
 
 /// The body of a delta.
-pub(super) fn encode_delta(base: Home, base_bytes: u16, changes: &[u8]) -> Vec<u8> {
+pub(super) fn encode_delta(base: Location, base_bytes: u16, changes: &[u8]) -> Vec<u8> {
     let mut body = vec![DELTA_MARK];
     body.extend_from_slice(&base.0.to_le_bytes());
     put_varint(&mut body, base_bytes.into());

@@ -14,7 +14,7 @@ use super::pager::SegmentPin;
 use super::record::{encode_delta, whole_record_bytes};
 use super::unreadable::catch_unreadable;
 use crate::error::ReadError;
-use crate::home::{Home, segment_of};
+use crate::location::{Location, segment_of};
 use base::TimeMs;
 use journal::{Position, ReadMode};
 use std::sync::Arc;
@@ -96,9 +96,9 @@ impl PageMap {
         self.slot(at).page.get().is_some()
     }
 
-    /// The home of a page, and the bytes of that record.
+    /// The location of a page, and the bytes of that record.
     pub fn record_of(&self, at: At) -> (Position, usize) {
-        (Position::unpack(self.slot(at).home.0), self.slot(at).record_bytes as usize)
+        (Position::unpack(self.slot(at).location.0), self.slot(at).record_bytes as usize)
     }
 
     /// The same for the whole record to which the page's delta applies.
@@ -113,18 +113,21 @@ impl PageMap {
         let is_resident = self.slot(at).page.get().map(|page| page.mark_used()).is_some()
             || read().map(|page| self.keep(at, page)).is_some();
         if !is_resident {
-            // The caller knows only the home.
+            // The caller knows only the location.
             self.pager.read_base_ahead(self.slot(at));
         }
         is_resident
     }
 
-    /// Whether the page at `at` exists, and has this home.
-    pub fn has_home_at(&self, at: At, home: Home) -> bool {
-        self.branches.get(at.branch).and_then(|branch| branch.slots.get(at.slot)).is_some_and(|slot| slot.home == home)
+    /// Whether the page at `at` exists, and has this location.
+    pub fn has_location_at(&self, at: At, location: Location) -> bool {
+        self.branches
+            .get(at.branch)
+            .and_then(|branch| branch.slots.get(at.slot))
+            .is_some_and(|slot| slot.location == location)
     }
 
-    /// Makes a page resident with the record that was read from its home.
+    /// Makes a page resident with the record that was read from its location.
     ///
     /// # Errors
     /// The record holds another page.
@@ -134,11 +137,12 @@ impl PageMap {
         Ok(())
     }
 
-    /// Calls `each` for the pages that have a home.
-    pub fn each_home(&self, mut each: impl FnMut(At)) {
+    /// Calls `each` for the pages that have a location.
+    pub fn each_location(&self, mut each: impl FnMut(At)) {
         for (branch, slots) in self.branches.iter().map(|branch| &branch.slots).enumerate() {
-            let homes = slots.iter().map(|slot| slot.home).enumerate().filter(|(_, home)| home.is_known());
-            homes.for_each(|(slot, _)| each(At { branch, slot }));
+            let locations =
+                slots.iter().map(|slot| slot.location).enumerate().filter(|(_, location)| location.is_known());
+            locations.for_each(|(slot, _)| each(At { branch, slot }));
         }
     }
 
@@ -185,7 +189,7 @@ impl PageMap {
 
     fn evict_page(&mut self, at: At, now: TimeMs) -> usize {
         let freed_bytes = self.slot(at).resident_bytes();
-        if !self.slot(at).home.is_known() && self.write_changed(at, now).is_none() {
+        if !self.slot(at).location.is_known() && self.write_changed(at, now).is_none() {
             return 0;
         }
         self.slot_mut(at).page.take().expect("the page is resident").release(&self.pager.resident_bytes);
@@ -195,22 +199,23 @@ impl PageMap {
         freed_bytes
     }
 
-    /// Gives a changed page a home: a delta if it has a base. Returns `None` if the journal has no room.
+    /// Gives a changed page a location: a delta if it has a base. Returns `None` if the journal has no room.
     fn write_changed(&mut self, at: At, now: TimeMs) -> Option<()> {
         let slot = self.pager.writable_journal().map(|_| self.slot(at))?;
-        let page = slot.page.get().expect("a page without a home is resident");
+        let page = slot.page.get().expect("a page without a location is resident");
         match page.changes().filter(|_| slot.base.is_known()) {
-            Some(changes) => self.rehome(at, &encode_delta(slot.base, slot.base_bytes, changes), slot.base, now),
-            None => self.rehome(at, &page.encode(), Home::NONE, now),
+            Some(changes) => self.relocate(at, &encode_delta(slot.base, slot.base_bytes, changes), slot.base, now),
+            None => self.relocate(at, &page.encode(), Location::NONE, now),
         }
     }
 
-    /// Appends a page's record, which becomes its home. Returns `None` if the journal has no room.
-    fn rehome(&mut self, at: At, body: &[u8], base: Home, now: TimeMs) -> Option<()> {
+    /// Appends a page's record, which becomes its location. Returns `None` if the journal has no room.
+    fn relocate(&mut self, at: At, body: &[u8], base: Location, now: TimeMs) -> Option<()> {
         let appended = self.pager.write(body, now)?;
         self.count_out(at);
         let slot = self.slot_mut(at);
-        (slot.home, slot.record_bytes, slot.base) = (Home(appended.start.pack()), appended.stored_bytes(), base);
+        (slot.location, slot.record_bytes, slot.base) =
+            (Location(appended.start.pack()), appended.stored_bytes(), base);
         self.count_in(at);
         Some(())
     }
@@ -225,19 +230,19 @@ impl PageMap {
     ///
     /// # Errors
     /// A page cannot be read, or the journal has no room.
-    pub fn move_homes(&mut self, from: At, segment: u32, now: TimeMs) -> Result<(usize, Option<At>), ReadError> {
+    pub fn move_locations(&mut self, from: At, segment: u32, now: TimeMs) -> Result<(usize, Option<At>), ReadError> {
         let first_in = |branch| (branch < self.branches.len()).then_some(At { branch, slot: 0 });
         let (mut next, mut copied_bytes) = (first_in(from.branch), 0);
         for _ in 0..STEP_SLOTS_MAX {
             let Some(at) = next.filter(|_| copied_bytes < STEP_BYTES) else { break };
             let slot = self.slot(at);
-            if slot.records().any(|(home, _)| segment_of(home) == segment) {
+            if slot.records().any(|(location, _)| segment_of(location) == segment) {
                 let body = match slot.page.get() {
                     Some(page) => page.encode(),
                     None => self.pager.read(slot, ReadMode::Wait)?.expect("a waiting read does not give up").encode(),
                 };
                 let full = ReadError::Journal(journal::Error::Full(env::WriteFault::Space));
-                self.rehome(at, &body, Home::NONE, now).ok_or(full)?;
+                self.relocate(at, &body, Location::NONE, now).ok_or(full)?;
                 copied_bytes += body.len();
             }
             next = self.next(at);

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! piece   slot*                                                      in the order of the maps, and of their pages
-//! slot    map:varint bound:bytes home:u64 page
-//! page    count:varint data_bytes:varint record_bytes:varint         with a home
-//!         0:varint base:u64 base_bytes:varint, and then as above     with a home that is a delta
-//!         record:bytes                                               with home 0: it has changed since it was written
+//! slot    map:varint bound:bytes location:u64 page
+//! page    count:varint data_bytes:varint record_bytes:varint         with a location
+//!         0:varint base:u64 base_bytes:varint, and then as above     with a location that is a delta
+//!         record:bytes                                               with location 0: it has changed since it was written
 //! ```
 //! A snapshot shows the collection at one version, however long it takes to write.
 
@@ -13,7 +13,7 @@ use super::directory::{Bound, Slot, Slots};
 use super::map::PageMap;
 use super::page::Page;
 use super::pager::Pager;
-use crate::home::Home;
+use crate::location::Location;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use std::collections::{BTreeMap, VecDeque};
@@ -43,8 +43,8 @@ impl Snapshot {
             let slot = &slots[self.written_count];
             put_varint(out, *map);
             put_bytes(out, &slot.low);
-            out.extend_from_slice(&slot.home.0.to_le_bytes());
-            if slot.home.is_known() {
+            out.extend_from_slice(&slot.location.0.to_le_bytes());
+            if slot.location.is_known() {
                 if slot.base.is_known() {
                     out.push(0);
                     out.extend_from_slice(&slot.base.0.to_le_bytes());
@@ -54,7 +54,7 @@ impl Snapshot {
                     put_varint(out, number.into());
                 }
             } else {
-                put_bytes(out, &slot.page.get().expect("a page without a home is resident").encode());
+                put_bytes(out, &slot.page.get().expect("a page without a location is resident").encode());
             }
             self.written_count += 1;
             if self.written_count == slots.len() {
@@ -85,19 +85,19 @@ impl Rebuild {
         let mut reader = Reader::new(piece);
         while !reader.is_empty() {
             let map = self.maps.entry(reader.varint()?).or_insert_with(|| PageMap::new(&self.pager, 0));
-            let (low, home) = (Bound::of(reader.bytes()?), Home(reader.u64()?));
-            let slot = if home == Home::NONE {
+            let (low, location) = (Bound::of(reader.bytes()?), Location(reader.u64()?));
+            let slot = if location == Location::NONE {
                 Slot::of(low, Page::decode(reader.bytes()?)?)
             } else {
-                let (mut base, mut base_bytes) = (Home::NONE, 0);
+                let (mut base, mut base_bytes) = (Location::NONE, 0);
                 if reader.rest().first() == Some(&0) {
                     reader.u8()?;
-                    (base, base_bytes) = (Home(reader.u64()?), reader.varint()?.try_into().map_err(|_| Truncated)?);
+                    (base, base_bytes) = (Location(reader.u64()?), reader.varint()?.try_into().map_err(|_| Truncated)?);
                 }
                 let mut number = || u32::try_from(reader.varint()?).map_err(|_| Truncated);
                 Slot {
                     low,
-                    home,
+                    location,
                     count: number()?,
                     data_bytes: number()?,
                     record_bytes: number()?,
@@ -106,8 +106,9 @@ impl Rebuild {
                     page: OnceLock::new(),
                 }
             };
-            let is_invalid = |home: Home| home == Home::PENDING || home.0 >> journal::POSITION_BITS != 0;
-            if slot.count == 0 || is_invalid(home) || is_invalid(slot.base) {
+            let is_invalid =
+                |location: Location| location == Location::PENDING || location.0 >> journal::POSITION_BITS != 0;
+            if slot.count == 0 || is_invalid(location) || is_invalid(slot.base) {
                 return Err(Truncated);
             }
             map.push_slot(slot);

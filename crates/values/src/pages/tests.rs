@@ -144,7 +144,7 @@ fn a_merge_leaves_no_page_in_its_segment() {
     let (segment, before) = (live_segments(&pager)[0], owned(map.walk(0..map.len(), false)));
     let mut next = Some(At::default());
     while let Some(at) = next {
-        next = map.move_homes(at, segment, NOW).unwrap().1;
+        next = map.move_locations(at, segment, NOW).unwrap().1;
     }
     assert!(!live_segments(&pager).contains(&segment));
     evict(&mut map);
@@ -219,7 +219,7 @@ fn a_small_change_is_written_as_a_delta_that_keeps_its_base_alive() {
     evict(&mut map);
     assert!(journal.tail().offset - before.offset < 100);
     assert_eq!(live_segments(&pager).len(), 2);
-    map.move_homes(At::default(), base, NOW).unwrap();
+    map.move_locations(At::default(), base, NOW).unwrap();
     evict(&mut map);
     assert!(!live_segments(&pager).contains(&base));
     assert_eq!((map.len(), map.at(7).unwrap().1), (40, &b"changed"[..]));

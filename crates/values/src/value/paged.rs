@@ -68,7 +68,7 @@ impl Value {
             Value::List(list) => list.paged().map(|list| smallvec![&list.pages]),
             Value::Stream(stream) => Some(stream.maps().collect()),
             Value::PagedBytes(string) => Some(smallvec![&string.pages]),
-            Value::Bytes(_) | Value::Queue(_) | Value::Run(_) | Value::Json(_) => None,
+            Value::Bytes(_) | Value::Queue(_) | Value::NameBlock(_) | Value::Json(_) => None,
             Value::Bloom(filter) => filter.pages.as_deref().map(|pages| smallvec![pages]),
         };
         maps.unwrap_or_default()
@@ -167,7 +167,7 @@ impl Value {
                 let length = Some(head.varint()? as usize).filter(|length| *length <= crate::limits::STRING_BYTES_MAX);
                 Value::PagedBytes(Box::new(PagedBytes { pages: next_map(), length: length.ok_or(Truncated)? }))
             }
-            Kind::Queue | Kind::Run | Kind::Json => return Err(Truncated),
+            Kind::Queue | Kind::NameBlock | Kind::Json => return Err(Truncated),
         })
     }
 

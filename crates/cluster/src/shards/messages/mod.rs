@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! leader: commit ─► outbox ─► a stream for each node ─► packets ─► that node's inbox ─► its subscribers
-//!            └─► a note in the record ─► the next leader sends what a node has missed
+//!            └─► a copy in the record ─► the next leader sends what a node has missed
 //! ```
 //!
 //! | file | contents |
@@ -11,7 +11,7 @@
 //! | `stream.rs` | sends one node its share, in order, until it has arrived |
 //! | `packet.rs` | the formats |
 //! | `inbox.rs` | drops duplicates, and notices gaps |
-//! | `notes.rs` | finds the messages of an earlier leader in the log |
+//! | `journaled.rs` | finds the messages of an earlier leader in the log |
 //! | `redirect.rs` | invalidations that a client redirects to one of another node |
 //! | `sentinel.rs` | announces a new leader to Sentinel clients |
 //!
@@ -20,7 +20,7 @@
 //! Invariant: a subscriber gets every message of an acknowledged command, or its connection is closed.
 
 pub(crate) mod inbox;
-mod notes;
+mod journaled;
 pub(super) mod outbox;
 pub(super) mod packet;
 pub(crate) mod redirect;

@@ -3,7 +3,7 @@
 //! A reply waits until all nodes have the message. A node that takes longer than a second is *stalled*: replies no longer wait
 //! for it until it is less than a second behind, and all nodes learn that. If this leader fails before it has caught up, the next one has it close its subscribers.
 
-use super::notes;
+use super::journaled;
 use super::packet::{Group, put_changes, put_message, unsubscribed_item};
 use super::stream::{Siblings, Stream, Tenure};
 use crate::shards::ShardManager;
@@ -84,7 +84,7 @@ impl Outbox {
         Arc::new(Outbox { server: Arc::downgrade(server), runtime: Handle::current(), state: Mutex::default() })
     }
 
-    /// Calls `work` with the state in the present or last tenure. The first call in a tenure precedes its first note.
+    /// Calls `work` with the state in the present or last tenure. The first call in a tenure precedes its first journaled message.
     fn with_state<R>(&self, server: &Server, work: impl FnOnce(&mut State) -> R) -> R {
         let state = &mut *self.state.lock();
         let epoch = server.leader_epoch().last_led();
@@ -116,8 +116,8 @@ impl Outbox {
         &state.streams.entry(node).or_insert_with(start).0
     }
 
-    /// See [`Listener::note`](keyspace::shard::events::Listener::note).
-    pub(in crate::shards) fn note(
+    /// See [`Listener::to_journal`](keyspace::shard::events::Listener::to_journal).
+    pub(in crate::shards) fn to_journal(
         &self,
         server: &Server,
         record: RecordId,
@@ -126,7 +126,7 @@ impl Outbox {
     ) -> Option<Vec<u8>> {
         let items = Some(items_by_node(server, interests, notices, true)).filter(|items| !items.is_empty())?;
         self.with_state(server, |_| ());
-        Some(notes::encode(record, &items, server.node.journal.refusal().is_some()))
+        Some(journaled::encode(record, &items, server.node.journal.refusal().is_some()))
     }
 
     /// Adds what a transaction reports. One lock covers all streams, so all nodes get messages in the same order.

@@ -2,7 +2,7 @@
 //!
 //! Each node has its own stream, so a slow node delays the messages of no other.
 
-use super::notes;
+use super::journaled;
 use super::packet::{Group, Head, PacketAnswer};
 use crate::shards::ShardManager;
 use crate::shards::subscriptions::REPLY_DELAY_MAX;
@@ -188,7 +188,7 @@ impl Stream {
             match answer.ok().and_then(|answer| PacketAnswer::decode(&answer).ok()) {
                 Some(PacketAnswer::Taken(stalled)) => return siblings.note_gaps(&stalled),
                 Some(PacketAnswer::Behind(horizon)) => {
-                    let found = notes::missed(server, node, horizon, term).await;
+                    let found = journaled::missed(server, node, horizon, term).await;
                     head.catches_up = true;
                     head.has_gap |= found.is_none();
                     missed = found.unwrap_or_default();

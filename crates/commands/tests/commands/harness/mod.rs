@@ -148,7 +148,7 @@ impl Node {
         }
     }
 
-    /// From here on large strings have one home, as with the server's connections.
+    /// From here on large strings have one location, as with the server's connections.
     pub fn share(&mut self) {
         self.shares = true;
         self.scratch.apart.want(true);

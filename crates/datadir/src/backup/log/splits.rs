@@ -152,7 +152,7 @@ impl Child {
     ) -> Result<(), journal::Error> {
         for dropped in blob_files.chunks(DROPPED_FILES_MAX) {
             let mut effects = Vec::new();
-            effect::run::put_blob_files(&mut effects, &[], dropped);
+            effect::name_block::put_blob_files(&mut effects, &[], dropped);
             self.write(out, CATALOG_PARTITION, &effects)?;
         }
         for id in (0..self.versions.len() as u16).map(PartitionId) {

@@ -28,7 +28,7 @@ use base::Version;
 use env::Clock;
 use journal::Position;
 use keyspace::record::batch::Image;
-use keyspace::{Home, Partition, Spilled};
+use keyspace::{Location, Partition, Spilled};
 use message::{BatchId, Copied, Part, Request, decode_answer};
 use replication::{MemberId, VERSION_GAP};
 use std::collections::BTreeSet;
@@ -99,11 +99,11 @@ impl<'n> Peers<'n> {
         let node = self.node;
         let mut wanted = wanted.clone();
         retry_while_changed(|_| {
-            let home = Home(wanted.position.pack());
+            let location = Location(wanted.position.pack());
             let (version, kind) = {
                 let partition = node.lock_with_key(&wanted)?;
                 let entry = partition.find(wanted.db, &wanted.key).map(|place| partition.index(wanted.db).entry(place));
-                let Some(entry) = entry.filter(|entry| entry.home() == home) else { return Ok(()) };
+                let Some(entry) = entry.filter(|entry| entry.location() == location) else { return Ok(()) };
                 (entry.version(), entry.kind())
             };
             // A new expiry gives the same value another version.
@@ -114,7 +114,10 @@ impl<'n> Peers<'n> {
             if !partition.is_still_at(&wanted) {
                 return Err(NoCopy::Changed);
             }
-            partition.move_home(&image, home, &node.journal, node.clock.wall_ms()).map(drop).ok_or(NoCopy::DiskFull)
+            partition
+                .move_location(&image, location, &node.journal, node.clock.wall_ms())
+                .map(drop)
+                .ok_or(NoCopy::DiskFull)
         })
     }
 

@@ -1,6 +1,6 @@
 //! A transaction of a whole database that also has commands on its connection, such as CLIENT SETNAME or SUBSCRIBE.
 //!
-//! The leader runs the commands on data, and those on subscriptions, for which it gets a [copy](engine::messages::lent). If it commits
+//! The leader runs the commands on data, and those on subscriptions, for which it gets a [copy](engine::messages::copied). If it commits
 //! them, the client's node runs the others, and inserts their replies.
 //!
 //! Invariant: the client misses no message. New subscriptions begin before the call, and old ones end only with the commit.
@@ -9,7 +9,7 @@ use super::Dispatcher;
 use super::replies::{after_head, decode, reply_bytes};
 use crate::socket::End;
 use engine::messages::channels::ChannelKind;
-use engine::messages::lent::{LentSubscriptions, SubscriptionSet, kind_of};
+use engine::messages::copied::{CopiedSubscriptions, SubscriptionSet, kind_of};
 use engine::run::Resolved;
 use engine::transaction::Transaction;
 use routing::site::{changes_subscriptions, is_left_here, unsubscribes};
@@ -60,10 +60,10 @@ fn remove_messages(pushes: &mut Vec<u8>, is_removed: impl Fn(ChannelKind, &[u8])
 
 impl Dispatcher<'_> {
     /// Begins the subscriptions that a transaction will leave. Returns `None` if it changes none.
-    pub(super) async fn lend_subscriptions(
+    pub(super) async fn copy_subscriptions(
         &mut self,
         transaction: &Transaction,
-    ) -> Result<Option<Arc<LentSubscriptions>>, End> {
+    ) -> Result<Option<Arc<CopiedSubscriptions>>, End> {
         let changes = || transaction.commands().filter(|(resolved, _)| changes_subscriptions(resolved.spec));
         if changes().next().is_none() {
             return Ok(None);
@@ -90,10 +90,10 @@ impl Dispatcher<'_> {
         let token = if ending.is_empty() { 0 } else { server.shards().next_token() };
         channels.end_at_commit(id, token, ending);
         let counted = SubscriptionSet::of(channels, id);
-        let lent = LentSubscriptions { token, counted, remaining: after, current: before };
+        let copied = CopiedSubscriptions { token, counted, remaining: after, current: before };
         self.note_subscriptions();
         self.executor.wait_for_messages().await.map_err(|_| End::Io)?;
-        Ok(Some(Arc::new(lent)))
+        Ok(Some(Arc::new(copied)))
     }
 
     /// Leaves the client only these subscriptions.
@@ -128,12 +128,12 @@ impl Dispatcher<'_> {
         &mut self,
         transaction: &Transaction,
         reply: Vec<u8>,
-        lent: Option<&LentSubscriptions>,
+        copied: Option<&CopiedSubscriptions>,
     ) -> Result<Vec<u8>, End> {
-        self.executor.session.lent_subscriptions = lent.cloned().map(Box::new);
+        self.executor.session.copied_subscriptions = copied.cloned().map(Box::new);
         let is_committed = matches!(reply[..], [b'*', b'0'..=b'9', ..]);
         let reply = if is_committed { self.merge_replies(transaction, &reply)? } else { reply };
-        if let Some((first, last)) = lent.zip(self.executor.session.lent_subscriptions.take()) {
+        if let Some((first, last)) = copied.zip(self.executor.session.copied_subscriptions.take()) {
             self.end_other_subscriptions(&last.current).await?;
             self.executor.request.is_settled = false;
             let is_undone = |kind, name: &[u8]| {
@@ -159,8 +159,8 @@ impl Dispatcher<'_> {
                 continue;
             }
             let has_changed = changes_subscriptions(resolved.spec) && !elements.starts_with(b"-");
-            let lent = self.executor.session.lent_subscriptions.as_mut().filter(|_| has_changed);
-            let reply_count = lent.map_or(1, |lent| apply(&mut lent.current, &resolved, &args));
+            let copied = self.executor.session.copied_subscriptions.as_mut().filter(|_| has_changed);
+            let reply_count = copied.map_or(1, |copied| apply(&mut copied.current, &resolved, &args));
             (0..reply_count).try_for_each(|_| move_reply(&mut elements, &mut complete))?;
         }
         // The keys were read before that.

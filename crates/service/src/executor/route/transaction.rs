@@ -12,7 +12,7 @@ use base::slot::slot_of;
 use engine::exec::{discarded, ensure_reversible};
 use engine::footprint::{Conflict, Footprint, Kinds, keys_of};
 use engine::host::Unblock;
-use engine::messages::lent::LentSubscriptions;
+use engine::messages::copied::CopiedSubscriptions;
 use engine::receipts::leaves_receipt;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
@@ -171,14 +171,14 @@ impl Dispatcher<'_> {
         self.executor.client.set_transaction(None);
         let is_mixed =
             self.executor.uses_whole_database() && transaction.commands().any(|(resolved, _)| runs_here(&resolved));
-        let lent = if is_mixed { self.lend_subscriptions(&transaction).await? } else { None };
-        let reply = match self.send_transaction(&transaction, footprint, watch, lent.as_ref()).await? {
+        let copied = if is_mixed { self.copy_subscriptions(&transaction).await? } else { None };
+        let reply = match self.send_transaction(&transaction, footprint, watch, copied.as_ref()).await? {
             Ok(reply) => reply,
             Err(error) => {
                 self.error_reply(&crate::executor::calls::ranges_of(&[exec.spec.name.as_bytes()]).args(&[]), &error)
             }
         };
-        Ok(Some(if is_mixed { self.complete_here(&transaction, reply, lent.as_deref()).await? } else { reply }))
+        Ok(Some(if is_mixed { self.complete_here(&transaction, reply, copied.as_deref()).await? } else { reply }))
     }
 
     /// The database of a transaction that one shard cannot run, and the reason.
@@ -199,7 +199,7 @@ impl Dispatcher<'_> {
         transaction: &Transaction,
         footprint: Footprint,
         mut watch: Option<RemoteWatch>,
-        lent: Option<&Arc<LentSubscriptions>>,
+        copied: Option<&Arc<CopiedSubscriptions>>,
     ) -> Result<Result<Vec<u8>, Error>, End> {
         if transaction.is_aborted() {
             return Ok(Err(transaction.abort_cause().map_or(ABORTED, discarded)));
@@ -245,7 +245,7 @@ impl Dispatcher<'_> {
             let mut call =
                 Call { is_transaction: true, leaves_receipts, commands, ..self.new_call(shard, Flags::WRITE) };
             call.watch = watch.as_ref().map_or(Watch::None, |watch| Watch::Continue(watch.shards[&shard].token));
-            call.subscriptions = lent.cloned();
+            call.subscriptions = copied.cloned();
             call.is_repeatable = !leaves_receipts && !transaction.flags().is_held();
             call.may_stray = transaction.commands().any(|(resolved, _)| resolved.spec.scope == Scope::Script)
                 && self.lets_scripts_stray();

@@ -207,7 +207,7 @@ impl Server {
     /// Waits until the transactions over several shards in `share` have ended, and keeps new ones out until the result is
     /// dropped. Returns `None` after `time_max`.
     pub async fn drain_transactions(&self, share: Share, time_max: Duration) -> Option<Ticket> {
-        timeout(time_max, self.node.keyspace.key_locks.acquire((share.first..share.end).collect(), Mode::Pass))
+        timeout(time_max, self.node.keyspace.key_locks.acquire((share.first..share.end).collect(), Mode::Shared))
             .await
             .ok()
     }

@@ -1,17 +1,17 @@
-//! A *pass* writes the changes of one database as a new key file, while commands go on.
+//! A *writeback* writes the changes of one database as a new key file, while commands go on.
 //!
 //! ```text
 //! each range of the table   a changed entry, a removed key ─► the file
 //!                           a queue or a large collection  ─► the root, if there is one; the file gets a marker, once
 //! ```
-//! Afterwards the files have each key as it was when the pass came by, which is all that a replay needs (`checkpoint.rs`). The pass
+//! Afterwards the files have each key as it was when the writeback came by, which is all that a replay needs (`checkpoint.rs`). The writeback
 //! adds up the totals of that state.
 //!
-//! Invariants: its caller holds [`KeyStore::lock_passes`]. No key of the database leaves memory meanwhile.
+//! Invariants: its caller holds [`KeyStore::lock_writebacks`]. No key of the database leaves memory meanwhile.
 //!
 //! Deliberately not here: what counts as a change (`changes.rs`).
 
-use super::changes::{Filed, Mark, Note, Progress};
+use super::changes::{DirtyState, Filed, Mark, Progress};
 use super::{Database, ImageWriter};
 use crate::database::{PieceLimits, stays_resident};
 use crate::index::entry::{EntryRef, Stored};
@@ -42,7 +42,7 @@ pub trait Root {
 }
 
 /// What a step needs from outside its database.
-pub(crate) struct PassHost<'h> {
+pub(crate) struct WritebackHost<'h> {
     /// Its journal takes the large values.
     pub pager: &'h Pager,
     /// Whether a key was loaded from pieces, and is not exact yet.
@@ -50,13 +50,13 @@ pub(crate) struct PassHost<'h> {
     pub root: Option<&'h mut dyn Root>,
 }
 
-/// One pass over a database.
-pub struct Pass {
+/// One writeback over a database.
+pub struct Writeback {
     partition: PartitionId,
     pub(crate) db: u8,
     pieces: PieceLimits,
     now: TimeMs,
-    /// Whether the file gets small values, also those that have a home. A cold key then costs one read.
+    /// Whether the file gets small values, also those that have a location. A cold key then costs one read.
     has_values: bool,
     /// Whether a replay may adopt the records of the large values that it appends to the journal.
     is_checkpoint: bool,
@@ -68,11 +68,11 @@ pub struct Pass {
     writer: Option<Writer>,
     file: Option<Arc<KeyFile>>,
     /// Bytes of values that it has appended to the journal.
-    pub home_bytes: u64,
+    pub location_bytes: u64,
 }
 
-impl Pass {
-    /// Begins a pass over `database`, whose number in `partition` is `db`. By default, it prepares the keys to leave memory.
+impl Writeback {
+    /// Begins a writeback over `database`, whose number in `partition` is `db`. By default, it prepares the keys to leave memory.
     pub(crate) fn begin(
         database: &mut Database,
         partition: PartitionId,
@@ -80,12 +80,12 @@ impl Pass {
         mark: Mark,
         pieces: PieceLimits,
         now: TimeMs,
-    ) -> Pass {
+    ) -> Writeback {
         let filed = &mut database.filed;
         filed.take_if(|filed| filed.since.is_none() && filed.cold.key_count == 0);
-        filed.get_or_insert_with(Filed::new).pass =
+        filed.get_or_insert_with(Filed::new).writeback =
             Some(Progress { mark: Some(mark), point: 0, loaded: Totals::default() });
-        Pass {
+        Writeback {
             partition,
             db,
             pieces,
@@ -98,78 +98,79 @@ impl Pass {
             entries: Vec::new(),
             writer: None,
             file: None,
-            home_bytes: 0,
+            location_bytes: 0,
         }
     }
 
-    /// Makes it the pass of a checkpoint.
-    pub(crate) fn for_checkpoint(self, has_values: bool) -> Pass {
-        Pass { has_values, is_checkpoint: true, ..self }
+    /// Makes it the writeback of a checkpoint.
+    pub(crate) fn for_checkpoint(self, has_values: bool) -> Writeback {
+        Writeback { has_values, is_checkpoint: true, ..self }
     }
 
-    /// Collects the changes of some buckets. Call [`Pass::write`] next, without the lock. Returns whether buckets are left.
-    pub(crate) fn step(&mut self, database: &mut Database, host: &mut PassHost<'_>) -> bool {
-        let home_bytes = self.home_bytes;
+    /// Collects the changes of some buckets. Call [`Writeback::write`] next, without the lock. Returns whether buckets are left.
+    pub(crate) fn step(&mut self, database: &mut Database, host: &mut WritebackHost<'_>) -> bool {
+        let location_bytes = self.location_bytes;
         for range in 0..RANGES_PER_STEP {
             // Without its progress, the database was flushed or loaded again.
             let Database { index, filed: Some(filed), .. } = &*database else { return false };
-            let Some(start) = filed.pass.as_ref().map(|pass| pass.point) else { return false };
+            let Some(start) = filed.writeback.as_ref().map(|writeback| writeback.point) else { return false };
             if range == 0 {
                 index.prefetch_buckets(start, RANGES_PER_STEP * BUCKETS_PER_RANGE);
             }
             let end =
-                index.point_after(start, BUCKETS_PER_RANGE).min(filed.notes.point_after(start, BUCKETS_PER_RANGE));
+                index.point_after(start, BUCKETS_PER_RANGE).min(filed.dirty_keys.point_after(start, BUCKETS_PER_RANGE));
             self.add_range(database, &(start..end), host);
-            let pass = filed_of(database).pass.as_mut().expect("it was just seen");
-            assert!(pass.point < end, "a pass visits each key once");
-            pass.point = end;
+            let writeback = filed_of(database).writeback.as_mut().expect("it was just seen");
+            assert!(writeback.point < end, "a writeback visits each key once");
+            writeback.point = end;
             if end == POINT_END {
                 return false;
             }
             let is_root_full = host.root.as_ref().is_some_and(|root| root.is_full(STEP_BYTES));
-            if is_root_full || STEP_BYTES <= self.bytes.len() as u64 + self.home_bytes - home_bytes {
+            if is_root_full || STEP_BYTES <= self.bytes.len() as u64 + self.location_bytes - location_bytes {
                 break;
             }
         }
         true
     }
 
-    fn add_range(&mut self, database: &mut Database, points: &Range<u64>, host: &mut PassHost<'_>) {
+    fn add_range(&mut self, database: &mut Database, points: &Range<u64>, host: &mut WritebackHost<'_>) {
         let Database { index, filed: Some(filed), .. } = database else { return };
-        let (mut places, mut notes, mut noted) = (Vec::with_capacity(8 * BUCKETS_PER_RANGE), Vec::new(), Vec::new());
+        let (mut places, mut dirty_keys, mut dirty_places) =
+            (Vec::with_capacity(8 * BUCKETS_PER_RANGE), Vec::new(), Vec::new());
         index.places_in(points, |place| places.push(place));
-        filed.notes.places_in(points, |place| notes.push(place));
-        for place in notes {
-            let entry = filed.notes.entry(place);
-            let (hash, note) = (hash_bytes(entry.key()), Note::of(entry.access()));
+        filed.dirty_keys.places_in(points, |place| dirty_keys.push(place));
+        for place in dirty_keys {
+            let entry = filed.dirty_keys.entry(place);
+            let (hash, state) = (hash_bytes(entry.key()), DirtyState::of(entry.access()));
             if let Some(resident) = index.find(hash, entry.key()) {
-                noted.push((resident, note));
+                dirty_places.push((resident, state));
                 continue;
             }
-            if note != Note::Absent {
+            if state != DirtyState::Absent {
                 self.add_marker(hash, entry.key());
             }
-            filed.notes.touch(place, Note::Written as u32);
+            filed.dirty_keys.touch(place, DirtyState::Written as u32);
         }
         let since = filed.since;
         for place in places {
-            let note = noted.iter().find(|(resident, _)| *resident == place).map(|(_, note)| *note);
+            let state = dirty_places.iter().find(|(resident, _)| *resident == place).map(|(_, state)| *state);
             let entry = database.index.entry(place);
             if entry.is_boxed() && self.is_held(host, &entry) {
                 if let Some(root) = &mut host.root {
                     root.add_entry(database, self.db, &entry);
                 }
-                if note != Some(Note::Absent) {
+                if state != Some(DirtyState::Absent) {
                     let key = entry.key().to_vec();
                     self.add_marker(hash_bytes(&key), &key);
-                    filed_of(database).note(hash_bytes(&key), &key, Note::Held);
+                    filed_of(database).set_dirty(hash_bytes(&key), &key, DirtyState::Held);
                 }
                 continue;
             }
-            if note.is_some() || since.is_none_or(|since| since.precedes(&entry)) {
-                // If the pass fails, an entry that has given up its home must still count as changed.
-                let needs_note = since.is_some_and(|since| entry.version() <= since.version);
-                self.add_entry(database, place, note.is_some() || needs_note, host.pager);
+            if state.is_some() || since.is_none_or(|since| since.precedes(&entry)) {
+                // If the writeback fails, an entry that has given up its location must still count as changed.
+                let becomes_dirty = since.is_some_and(|since| entry.version() <= since.version);
+                self.add_entry(database, place, state.is_some() || becomes_dirty, host.pager);
             }
             let entry = database.index.entry(place);
             let has_fields = entry.kind() == Kind::Hash && database.fields_deadline(&entry).is_some();
@@ -178,7 +179,7 @@ impl Pass {
     }
 
     /// Whether a key file cannot have this entry.
-    fn is_held(&self, host: &PassHost<'_>, entry: &EntryRef<'_>) -> bool {
+    fn is_held(&self, host: &WritebackHost<'_>, entry: &EntryRef<'_>) -> bool {
         entry.kind() == Kind::Queue || self.pieces.apply_to(entry) || (host.is_settling)(entry.key())
     }
 
@@ -188,34 +189,34 @@ impl Pass {
         self.entries.push((hash, start..self.bytes.len(), NEVER));
     }
 
-    fn add_entry(&mut self, database: &mut Database, place: Place, notes: bool, pager: &Pager) {
+    fn add_entry(&mut self, database: &mut Database, place: Place, is_dirty: bool, pager: &Pager) {
         let entry = database.index.entry(place);
-        if self.pieces.needs_home(&entry)
+        if self.pieces.needs_location(&entry)
             && let Some(journal) = pager.writable_journal()
         {
             let version = if self.is_checkpoint { entry.version() } else { Version(0) };
             let writer = ImageWriter { journal, partition: self.partition, db: self.db, time: self.now };
-            self.home_bytes += database.write_image(place, version, &writer).unwrap_or(0);
+            self.location_bytes += database.write_image(place, version, &writer).unwrap_or(0);
         }
         let entry = database.index.entry(place);
-        let by_home = match entry.stored() {
+        let by_location = match entry.stored() {
             Stored::Spilled => true,
             Stored::Int(_) => false,
             _ if stays_resident(&entry) => false,
-            _ => entry.home().is_known() && (!self.has_values || INLINE_BYTES_MAX < entry.value_bytes()),
+            _ => entry.location().is_known() && (!self.has_values || INLINE_BYTES_MAX < entry.value_bytes()),
         };
         let (hash, start) = (hash_bytes(entry.key()), self.bytes.len());
         let fields = (entry.kind() == Kind::Hash).then(|| database.fields_deadline(&entry)).flatten();
-        let image_bytes = put_entry(&mut self.bytes, &entry, fields, by_home);
+        let image_bytes = put_entry(&mut self.bytes, &entry, fields, by_location);
         self.entries.push((hash, start..self.bytes.len(), due_of(entry.expires(), fields)));
         self.newest = self.newest.max(entry.version());
         let needs_length = entry.is_boxed() && entry.value_bytes() != image_bytes;
-        if let Some(filed) = database.filed.as_mut().filter(|_| notes) {
-            filed.note(hash, database.index.entry(place).key(), Note::Written);
+        if let Some(filed) = database.filed.as_mut().filter(|_| is_dirty) {
+            filed.set_dirty(hash, database.index.entry(place).key(), DirtyState::Written);
         }
         database.index.keep_size(place);
-        if !by_home {
-            database.forget_home(place);
+        if !by_location {
+            database.forget_location(place);
             if needs_length {
                 database.index.reimage(place, image_bytes as u32);
             }
@@ -245,16 +246,18 @@ impl Pass {
         Ok(())
     }
 
-    /// Ends the pass. If it is complete, the database gets the file, and the result has the totals for a root.
+    /// Ends the writeback. If it is complete, the database gets the file, and the result has the totals for a root.
     pub(crate) fn end(self, database: &mut Database, is_complete: bool) -> Option<FileList> {
         let filed = database.filed.as_mut()?;
-        let progress = filed.pass.take().filter(|progress| is_complete && progress.point == POINT_END)?;
+        let progress = filed.writeback.take().filter(|progress| is_complete && progress.point == POINT_END)?;
         filed.files = filed.files.iter().cloned().chain(self.file).collect();
         (filed.since, filed.newest) = (progress.mark, filed.newest.max(self.newest));
-        std::mem::take(&mut filed.notes).each(|entry| match Note::of(entry.access()) {
-            Note::Written => {}
-            Note::Stale => filed.note(hash_bytes(entry.key()), entry.key(), Note::Stale),
-            Note::Absent | Note::Held => filed.note(hash_bytes(entry.key()), entry.key(), Note::Absent),
+        std::mem::take(&mut filed.dirty_keys).each(|entry| match DirtyState::of(entry.access()) {
+            DirtyState::Written => {}
+            DirtyState::Stale => filed.set_dirty(hash_bytes(entry.key()), entry.key(), DirtyState::Stale),
+            DirtyState::Absent | DirtyState::Held => {
+                filed.set_dirty(hash_bytes(entry.key()), entry.key(), DirtyState::Absent)
+            }
         });
         let mut totals = self.totals;
         totals.add_all(&progress.loaded);
@@ -264,5 +267,5 @@ impl Pass {
 }
 
 fn filed_of(database: &mut Database) -> &mut Filed {
-    database.filed.as_mut().expect("a pass runs")
+    database.filed.as_mut().expect("a writeback runs")
 }

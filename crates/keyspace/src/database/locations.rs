@@ -1,27 +1,27 @@
-//! Homes: where the journal holds the values of a database's keys.
+//! Locations: where the journal holds the values of a database's keys.
 //!
 //! ```text
-//! put                   the batch's record is the value's home
-//! changed in place      the value has no home until it is written: an image is appended, which is the new home
-//! spilled               the value leaves memory, its home stays; `promote` puts the value back
-//! segment is merged     a copy is appended, which is the new home
+//! put                   the batch's record is the value's location
+//! changed in place      the value has no location until it is written: an image is appended, which is the new location
+//! spilled               the value leaves memory, its location stays; `promote` puts the value back
+//! segment is merged     a copy is appended, which is the new location
 //! ```
 //!
-//! This file appends images, which change no value. A paged collection has no home: each of its pages has one.
+//! This file appends images, which change no value. A paged collection has no location: each of its pages has one.
 //!
-//! Invariant: `Database::live` counts a home exactly while an entry points to it.
+//! Invariant: `Database::live` counts a location exactly while an entry points to it.
 
 use super::deadlines::fields_deadline;
 use super::{Database, Expiring, Removed};
 use crate::index::entry::{Payload, Stored};
-use crate::index::size::home_bytes;
+use crate::index::size::location_bytes;
 use crate::record::batch::Image;
 use base::PartitionId;
 use base::{TimeMs, Version};
 use journal::{Journal, RecordHead, RecordKind, Reserve};
 use std::borrow::Cow;
 use values::hasher::hash_bytes;
-use values::home::Home;
+use values::location::Location;
 use values::table::Place;
 use values::value::{Kind, Value};
 
@@ -34,7 +34,7 @@ pub(crate) struct ImageWriter<'w> {
 }
 
 impl ImageWriter<'_> {
-    fn append(&self, image: &Image<'_>) -> Option<Home> {
+    fn append(&self, image: &Image<'_>) -> Option<Location> {
         let mut front = Vec::with_capacity(image.key.len() + 32);
         image.encode_head(&mut front);
         let head = RecordHead {
@@ -45,43 +45,43 @@ impl ImageWriter<'_> {
             term: 0,
         };
         let appended = self.journal.append_parts(&head, [&front, image.image], Reserve::Keep);
-        appended.ok().map(|appended| Home(appended.start.pack()))
+        appended.ok().map(|appended| Location(appended.start.pack()))
     }
 }
 
 impl Database {
-    /// The value has changed in place, so its home is out of date.
+    /// The value has changed in place, so its location is out of date.
     #[inline]
-    pub(super) fn forget_home(&mut self, place: Place) {
+    pub(super) fn forget_location(&mut self, place: Place) {
         let entry = self.index.entry(place);
-        let home = entry.home();
-        if home != Home::NONE {
-            self.live.remove(home, home_bytes(&entry));
-            self.index.stamp(place, |entry| entry.set_home(Home::NONE));
+        let location = entry.location();
+        if location != Location::NONE {
+            self.live.remove(location, location_bytes(&entry));
+            self.index.stamp(place, |entry| entry.set_location(Location::NONE));
         }
     }
 
     /// Records where the journal holds the value at `place`.
     #[inline]
-    pub fn set_home(&mut self, place: Place, home: Home) {
+    pub fn set_location(&mut self, place: Place, location: Location) {
         let (old, bytes) = self.index.stamp(place, |entry| {
-            let old = entry.home();
-            entry.set_home(home);
-            (old, home_bytes(entry))
+            let old = entry.location();
+            entry.set_location(location);
+            (old, location_bytes(entry))
         });
         self.live.remove(old, bytes);
-        self.live.add(home, bytes);
+        self.live.add(location, bytes);
     }
 
-    fn set_new_home(&mut self, place: Place, home: Home, image_bytes: usize) {
-        self.forget_home(place);
+    fn set_new_location(&mut self, place: Place, location: Location, image_bytes: usize) {
+        self.forget_location(place);
         if matches!(self.index.entry(place).stored(), Stored::Boxed(_)) {
             self.index.reimage(place, image_bytes as u32);
         }
-        self.set_home(place, home);
+        self.set_location(place, location);
     }
 
-    /// Calls `each(segment, bytes)` for the homes of its keys, cold or not. A segment may come twice.
+    /// Calls `each(segment, bytes)` for the locations of its keys, cold or not. A segment may come twice.
     pub(crate) fn each_live(&self, each: &mut impl FnMut(u32, u64)) {
         self.live.each(each);
         if let Some(filed) = &self.filed {
@@ -89,7 +89,7 @@ impl Database {
         }
     }
 
-    /// Appends the value at `place`, which must be in memory, as its new home. A replay adopts the image only for a key that has
+    /// Appends the value at `place`, which must be in memory, as its new location. A replay adopts the image only for a key that has
     /// this version. Returns the bytes appended, or `None` if the journal has no room.
     pub(crate) fn write_image(&mut self, place: Place, version: Version, writer: &ImageWriter<'_>) -> Option<u64> {
         let entry = self.index.entry(place);
@@ -103,39 +103,39 @@ impl Database {
                 value.encode_image(&mut image);
                 Cow::Owned(image)
             }
-            Stored::Spilled => unreachable!("a spilled value already has a home"),
+            Stored::Spilled => unreachable!("a spilled value already has a location"),
         };
         let image = Image { db: writer.db, key: entry.key(), version, kind: entry.kind(), image: &image };
         let image_bytes = image.image.len();
-        let home = writer.append(&image)?;
-        self.set_new_home(place, home, image_bytes);
+        let location = writer.append(&image)?;
+        self.set_new_location(place, location, image_bytes);
         Some(image_bytes as u64)
     }
 
-    /// Appends a copy of `image`, which is the value at `place`, as its new home. Returns as [`Database::write_image`].
-    pub(crate) fn copy_home(&mut self, place: Place, image: &Image<'_>, writer: &ImageWriter<'_>) -> Option<u64> {
+    /// Appends a copy of `image`, which is the value at `place`, as its new location. Returns as [`Database::write_image`].
+    pub(crate) fn copy_location(&mut self, place: Place, image: &Image<'_>, writer: &ImageWriter<'_>) -> Option<u64> {
         let entry = self.index.entry(place);
-        let home = writer.append(&Image { version: entry.version(), kind: entry.kind(), ..*image })?;
-        self.set_new_home(place, home, image.image.len());
+        let location = writer.append(&Image { version: entry.version(), kind: entry.kind(), ..*image })?;
+        self.set_new_location(place, location, image.image.len());
         Some(image.image.len() as u64)
     }
 
-    /// Gives up the home of a value that is in memory. The next key file gets the value itself.
-    pub(crate) fn leave_home(&mut self, place: Place, key: &[u8]) {
-        self.forget_home(place);
+    /// Gives up the location of a value that is in memory. The next key file gets the value itself.
+    pub(crate) fn leave_location(&mut self, place: Place, key: &[u8]) {
+        self.forget_location(place);
         self.note_stale(hash_bytes(key), key);
     }
 
-    /// Replays an image: it becomes the home of its key, unless the key has changed since. A cold key keeps what its file has.
-    pub(crate) fn rehome(&mut self, image: &Image<'_>, home: Home) {
+    /// Replays an image: it becomes the location of its key, unless the key has changed since. A cold key keeps what its file has.
+    pub(crate) fn relocate(&mut self, image: &Image<'_>, location: Location) {
         let Some(place) = self.find_resident(image.key) else { return };
         let entry = self.index.entry(place);
         // A conversion into pages changes no version.
         if entry.version() == image.version && !matches!(entry.stored(), Stored::Boxed(value) if value.is_paged()) {
-            if entry.home() != home {
-                self.note_rehomed(image.key, home);
+            if entry.location() != location {
+                self.note_relocated(image.key, location);
             }
-            self.set_new_home(place, home, image.image.len());
+            self.set_new_location(place, location, image.image.len());
         }
     }
 
@@ -143,7 +143,7 @@ impl Database {
     pub(crate) fn spill(&mut self, place: Place) -> Removed {
         let entry = self.index.entry(place);
         let meta = entry.meta_to_keep();
-        assert!(meta.home.is_known(), "only a value that the journal has can spill");
+        assert!(meta.location.is_known(), "only a value that the journal has can spill");
         let payload = Payload::Spilled { kind: entry.kind(), value_bytes: entry.value_bytes() as u32 };
         let hash = hash_bytes(entry.key());
         self.keep_spilled_deadline(hash, fields_deadline(entry.stored()));
@@ -156,7 +156,7 @@ impl Database {
     /// Puts a spilled value back into its entry. Returns the memory that the entry takes then.
     pub(crate) fn promote(&mut self, hash: u64, place: Place, payload: Payload<'_>) -> usize {
         if matches!(&payload, Payload::Boxed { value, .. } if value.is_paged()) {
-            self.forget_home(place);
+            self.forget_location(place);
         }
         let meta = self.index.entry(place).meta_to_keep();
         let deadline = self.take_spilled_deadline(hash);

@@ -1,13 +1,13 @@
-//! A run: consecutive names of a sorted list, each with a record.
+//! A name block: consecutive names of a sorted list, each with a record.
 //!
 //! ```text
 //! image   for each name, ascending: name:bytes record:bytes       each with its length in front, as a varint
 //! ```
 //!
-//! A long list is split into runs of about 32 KiB, each of which is a separate value (`keyspace/src/record/names.rs`). So a list of
-//! any length is spilled, written and read in small parts. In memory a run is its image, plus the offset of each name.
+//! A long list is split into blocks of about 32 KiB, each of which is a separate value (`keyspace/src/record/names.rs`). So a list of
+//! any length is spilled, written and read in small parts. In memory a block is its image, plus the offset of each name.
 //!
-//! Deliberately not here: when a run is split, and the content of a record.
+//! Deliberately not here: when a block is split, and the content of a record.
 //!
 //! Invariant: names are in strictly ascending byte order.
 
@@ -17,7 +17,7 @@ use std::ops::Range;
 
 /// A sorted range of blob names with their records, stored as one value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Run {
+pub struct NameBlock {
     image: Vec<u8>,
     /// The offset in `image` of each name's length prefix.
     starts: Vec<u32>,
@@ -26,12 +26,12 @@ pub struct Run {
 /// A name and its record.
 pub type Named<'r> = (&'r [u8], &'r [u8]);
 
-impl Run {
+impl NameBlock {
     /// Reads an image.
     ///
     /// # Errors
     /// The image is malformed.
-    pub fn decode(image: &[u8]) -> Result<Run, Truncated> {
+    pub fn decode(image: &[u8]) -> Result<NameBlock, Truncated> {
         let (mut reader, mut starts, mut last) = (Reader::new(image), Vec::new(), None);
         while !reader.is_empty() {
             starts.push(u32::try_from(image.len() - reader.rest().len()).map_err(|_| Truncated)?);
@@ -41,7 +41,7 @@ impl Run {
                 return Err(Truncated);
             }
         }
-        Ok(Run { image: image.to_vec(), starts })
+        Ok(NameBlock { image: image.to_vec(), starts })
     }
 
     /// Its image.
@@ -56,7 +56,7 @@ impl Run {
 
     /// Heap bytes.
     pub fn heap_bytes(&self) -> usize {
-        size_of::<Run>() + self.image.capacity() + self.starts.capacity() * size_of::<u32>()
+        size_of::<NameBlock>() + self.image.capacity() + self.starts.capacity() * size_of::<u32>()
     }
 
     /// Number of names.
@@ -72,7 +72,7 @@ impl Run {
     /// The name at `index`, and its record.
     pub fn at(&self, index: usize) -> Named<'_> {
         let mut reader = Reader::new(&self.image[self.starts[index] as usize..]);
-        let mut read = || reader.bytes().expect("a run was checked when it was made");
+        let mut read = || reader.bytes().expect("a block was checked when it was made");
         (read(), read())
     }
 
@@ -159,21 +159,21 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn a_run_is_a_sorted_map() {
+    fn a_block_is_a_sorted_map() {
         for seed in 0..50 {
-            let (mut random, mut run, mut model) = (Random(seed), Run::default(), BTreeMap::new());
+            let (mut random, mut block, mut model) = (Random(seed), NameBlock::default(), BTreeMap::new());
             for _ in 0..300 {
                 let name = vec![b'a' + random.below(5) as u8; random.below(6) as usize];
                 let record = vec![b'x'; random.below(200) as usize];
                 match random.below(10) {
-                    0..6 => assert_eq!(run.put(&name, &record), model.insert(name, record).is_none()),
-                    6..9 => assert_eq!(run.remove(&name), model.remove(&name).is_some()),
-                    _ => assert_eq!(run.cut(&name), model.split_off(&name).len()),
+                    0..6 => assert_eq!(block.put(&name, &record), model.insert(name, record).is_none()),
+                    6..9 => assert_eq!(block.remove(&name), model.remove(&name).is_some()),
+                    _ => assert_eq!(block.cut(&name), model.split_off(&name).len()),
                 }
-                let found: Vec<Named<'_>> = (0..run.count()).map(|index| run.at(index)).collect();
+                let found: Vec<Named<'_>> = (0..block.count()).map(|index| block.at(index)).collect();
                 let expected: Vec<Named<'_>> = model.iter().map(|(name, record)| (&name[..], &record[..])).collect();
                 assert_eq!(found, expected, "seed {seed}");
-                assert_eq!(Run::decode(run.image()).as_ref(), Ok(&run));
+                assert_eq!(NameBlock::decode(block.image()).as_ref(), Ok(&block));
             }
         }
     }
@@ -185,7 +185,7 @@ mod tests {
             put_bytes(&mut image, name);
             put_bytes(&mut image, b"");
         }
-        assert_eq!(Run::decode(&image), Err(Truncated));
-        assert_eq!(Run::decode(&image[..2]), Err(Truncated));
+        assert_eq!(NameBlock::decode(&image), Err(Truncated));
+        assert_eq!(NameBlock::decode(&image[..2]), Err(Truncated));
     }
 }

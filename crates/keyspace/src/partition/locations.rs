@@ -1,6 +1,6 @@
-//! Gives values their homes in the journal, spills them and reads them back, within the headroom of the partition.
+//! Gives values their locations in the journal, spills them and reads them back, within the headroom of the partition.
 //!
-//! Deliberately not here: what that does to an entry (`database/homes.rs`).
+//! Deliberately not here: what that does to an entry (`database/locations.rs`).
 
 use super::Partition;
 use super::string::shared_payload;
@@ -8,14 +8,14 @@ use crate::database::ImageWriter;
 use crate::index::entry::{Entry, Payload, Stored};
 use crate::index::size::KeptSize;
 use crate::key_file::INLINE_BYTES_MAX;
-use crate::record::batch::{Image, home_in};
+use crate::record::batch::{Image, location_in};
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
 use journal::Journal;
 use values::databases::BODIES_DB;
 use values::effect::Effect;
 use values::hasher::hash_bytes;
-use values::home::Home;
 use values::limits::SHARED_BYTES_MIN;
+use values::location::Location;
 use values::table::Place;
 use values::value::{Kind, Value};
 
@@ -33,8 +33,8 @@ impl Partition {
         self.pager.live.lock().each(&mut each);
     }
 
-    /// After the batch `body` was appended at `home`, in a record of `record_bytes`, sets the home of each entry whose value it holds.
-    pub fn set_homes(&mut self, body: &[u8], home: Home, record_bytes: usize) {
+    /// After the batch `body` was appended at `location`, in a record of `record_bytes`, sets the location of each entry whose value it holds.
+    pub fn set_locations(&mut self, body: &[u8], location: Location, record_bytes: usize) {
         let mut reader = Reader::new(body);
         while !reader.is_empty() {
             let Ok((db, effect)) = Effect::decode(&mut reader) else {
@@ -43,18 +43,18 @@ impl Partition {
             let (Effect::PutString { key, .. } | Effect::PutImage { key, .. }) = effect else { continue };
             let Some(place) = self.find_resident(db, key) else { continue };
             let entry = self.index(db).entry(place);
-            if entry.home() == Home::PENDING {
-                let home = home_in(home, record_bytes, entry.value_bytes());
-                self.db_mut(db).set_home(place, home);
+            if entry.location() == Location::PENDING {
+                let location = location_in(location, record_bytes, entry.value_bytes());
+                self.db_mut(db).set_location(place, location);
             }
         }
     }
 
-    /// Removes the value of an entry from memory if its home is known. Returns the heap bytes freed, 0 if it cannot be
+    /// Removes the value of an entry from memory if its location is known. Returns the heap bytes freed, 0 if it cannot be
     /// spilled.
     pub fn spill(&mut self, db: u8, place: Place) -> usize {
         let entry = self.index(db).entry(place);
-        if !self.is_spillable(&entry) || !entry.home().is_known() {
+        if !self.is_spillable(&entry) || !entry.location().is_known() {
             return 0;
         }
         let spilled = self.db_mut(db).spill(place);
@@ -75,25 +75,25 @@ impl Partition {
         }
     }
 
-    /// Appends the value at `place`, which must be in memory, to the journal, so that it has a home. Changes nothing
+    /// Appends the value at `place`, which must be in memory, to the journal, so that it has a location. Changes nothing
     /// that a command can see. Returns the bytes appended, or `None` if the journal has no room.
     ///
     /// # Cost
     /// Proportional to the value. Everything but a string is copied in memory.
-    pub fn write_home(&mut self, db: u8, place: Place, journal: &Journal, time: TimeMs) -> Option<u64> {
+    pub fn write_location(&mut self, db: u8, place: Place, journal: &Journal, time: TimeMs) -> Option<u64> {
         let version = self.index(db).entry(place).version();
         let writer = ImageWriter { journal, partition: self.id, db, time };
         self.db_mut(db).write_image(place, version, &writer)
     }
 
-    /// Appends a copy of `image` as the new home of its key, if `old` still is the key's home. Returns the bytes
+    /// Appends a copy of `image` as the new location of its key, if `old` still is the key's location. Returns the bytes
     /// copied, 0 if the copy is not needed, or `None` if the journal has no room. Call [`Partition::load_if_at`] first.
     ///
-    /// A small value among cold keys gets no new home. It waits in memory for the next key file.
-    pub fn move_home(&mut self, image: &Image<'_>, old: Home, journal: &Journal, time: TimeMs) -> Option<u64> {
+    /// A small value among cold keys gets no new location. It waits in memory for the next key file.
+    pub fn move_location(&mut self, image: &Image<'_>, old: Location, journal: &Journal, time: TimeMs) -> Option<u64> {
         let Some(place) = self.find_resident(image.db, image.key) else { return Some(0) };
         let entry = self.index(image.db).entry(place);
-        if entry.home() != old {
+        if entry.location() != old {
             return Some(0);
         }
         if self.db(image.db).has_cold_keys() && image.image.len() <= INLINE_BYTES_MAX && journal.refusal().is_none() {
@@ -101,15 +101,15 @@ impl Partition {
             if !is_spilled
                 || self.promote(image.db, image.key, entry.version(), image.image.to_vec().into()) == Ok(true)
             {
-                self.db_mut(image.db).leave_home(place, image.key);
+                self.db_mut(image.db).leave_location(place, image.key);
                 return Some(image.image.len() as u64);
             }
         }
         let writer = ImageWriter { journal, partition: self.id, db: image.db, time };
-        self.db_mut(image.db).copy_home(place, image, &writer)
+        self.db_mut(image.db).copy_location(place, image, &writer)
     }
 
-    /// Puts a value that was read from its home back into its entry, unless the key has changed since. Returns whether
+    /// Puts a value that was read from its location back into its entry, unless the key has changed since. Returns whether
     /// it did.
     ///
     /// # Errors

@@ -4,7 +4,7 @@
 //! copy. It replies from that copy, and corrects the counts of PUBLISH and PUBSUB by the difference.
 //!
 //! ```text
-//! lent   token set set set        set   count (kind:u8 name)*
+//! copied   token set set set        set   count (kind:u8 name)*
 //! ```
 
 use crate::messages::channels::{ChannelKind, Channels, KINDS, SubscriptionCounts};
@@ -75,7 +75,7 @@ impl SubscriptionSet {
 
 /// What the leader knows of the subscriptions of a transaction's client.
 #[derive(Clone, Debug)]
-pub struct LentSubscriptions {
+pub struct CopiedSubscriptions {
     /// See [`Channels::end_at_commit`]. It is 0 if no subscription ends.
     pub token: u64,
     /// Those that the client's node has until the commit, and has reported to the other nodes.
@@ -86,7 +86,7 @@ pub struct LentSubscriptions {
     pub current: SubscriptionSet,
 }
 
-impl LentSubscriptions {
+impl CopiedSubscriptions {
     /// Corrects the number of times that a message on `channel` would be delivered.
     pub(crate) fn receiver_count(&self, kind: ChannelKind, channel: &[u8], count: usize) -> usize {
         count.saturating_sub(self.counted.receiver_count(kind, channel)) + self.current.receiver_count(kind, channel)
@@ -105,11 +105,11 @@ impl LentSubscriptions {
         }
     }
 
-    /// Reads what [`LentSubscriptions::put`] has appended.
-    pub fn read(reader: &mut Reader<'_>) -> Result<LentSubscriptions, Truncated> {
+    /// Reads what [`CopiedSubscriptions::put`] has appended.
+    pub fn read(reader: &mut Reader<'_>) -> Result<CopiedSubscriptions, Truncated> {
         let (token, counted) = (reader.varint()?, SubscriptionSet::read(reader)?);
         let (remaining, current) = (SubscriptionSet::read(reader)?, SubscriptionSet::read(reader)?);
-        Ok(LentSubscriptions { token, counted, remaining, current })
+        Ok(CopiedSubscriptions { token, counted, remaining, current })
     }
 }
 
