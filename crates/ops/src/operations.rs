@@ -28,16 +28,27 @@ impl Operations for Ops {
         Box::pin(async { Snapshot::write(server).await.map(|(snapshot, file)| (Box::new(snapshot) as _, file)) })
     }
 
-    fn change_role(&self, server: &Server, tx: &mut Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String> {
-        ReplicaOf::of(server).change_role(server, tx, change, None, server.shards().is_sharded())
+    fn change_role(
+        &self,
+        server: &Server,
+        tx: &mut Tx<'_>,
+        change: RoleChange<'_>,
+    ) -> Result<&'static str, engine::Error> {
+        ReplicaOf::of(server)
+            .change_role(server, tx, change, None, server.shards().is_sharded())
+            .map_err(|reply| engine::Error::Reply(reply.into()))
     }
 
     fn change_role_everywhere<'f>(
         &self,
         server: &'f Arc<Server>,
         change: RoleChange<'f>,
-    ) -> BoxFuture<'f, Result<&'static str, String>> {
-        Box::pin(crate::replicaof::change_everywhere(server, change, None))
+    ) -> BoxFuture<'f, Result<&'static str, engine::Error>> {
+        Box::pin(async move {
+            crate::replicaof::change_everywhere(server, change, None)
+                .await
+                .map_err(|reply| engine::Error::Reply(reply.into()))
+        })
     }
 
     fn has_announced_write(&self, server: &Server) -> bool {

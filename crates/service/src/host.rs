@@ -10,6 +10,7 @@ use crate::users;
 use base::{DbId, TimeMs};
 use clients::distribution::cumulative_us;
 use config::{SetError, SettingId, replace_file};
+use engine::Error;
 use engine::Scripts;
 use engine::acl::Users;
 use engine::acl::catalog::{Edit, Edited, Rows, version};
@@ -111,9 +112,9 @@ impl Host for Server {
         self.statistics.queues.count(db, queue, event, count);
     }
 
-    fn read_users_file(&self) -> Result<String, String> {
+    fn read_users_file(&self) -> std::io::Result<String> {
         let has_password = self.settings.password().is_some_and(|password| !password.is_empty());
-        let text = users::read(&self.settings.text(SettingId::of("aclfile"))).map_err(|error| error.to_string());
+        let text = users::read(&self.settings.text(SettingId::of("aclfile"))).map_err(std::io::Error::other);
         text.inspect(|text| users::warn_if_default_is_missing(&self.settings, text, has_password))
     }
 
@@ -142,15 +143,15 @@ impl Host for Server {
         self.main().uses_catalog()
     }
 
-    fn edit_catalog(&self, tx: &mut keyspace::Tx<'_>, client: u64, edit: &Edit) -> Result<Edited, String> {
+    fn edit_catalog(&self, tx: &mut keyspace::Tx<'_>, client: u64, edit: &Edit) -> Result<Edited, Error> {
         if self.shard() != 0 {
-            return Err("ERR users and cluster settings can be changed only in shard 0".to_owned());
+            return Err(Error::text("ERR users and cluster settings can be changed only in shard 0"));
         }
-        self.edit_in_transaction(tx, client, edit).map_err(|error| error.to_string())
+        self.edit_in_transaction(tx, client, edit).map_err(|error| engine::refuse!("{error}"))
     }
 
-    fn set_node_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, String> {
-        self.main().begin_config_set(pairs).map_err(|error| error.to_string())
+    fn set_node_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, Error> {
+        self.main().begin_config_set(pairs).map_err(|error| engine::refuse!("{error}"))
     }
 
     fn has_old_catalog(&self, member: u64) -> bool {
@@ -204,16 +205,16 @@ impl Host for Server {
         found
     }
 
-    fn set_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), String> {
-        self.apply_settings(pairs).map_err(|error| error.to_string())
+    fn set_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), Error> {
+        self.apply_settings(pairs).map_err(|error| engine::refuse!("{error}"))
     }
 
-    fn rewrite_settings(&self) -> Result<(), String> {
+    fn rewrite_settings(&self) -> Result<(), Error> {
         let stores_users = self.settings.text(SettingId::of("aclfile")).is_empty();
         if stores_users && let Some(changed) = users::changed_setting(&self.process.users, &self.settings) {
             self.settings.note(SettingId::of("users"), changed);
         }
-        self.settings.rewrite().map_err(|refusal| refusal.to_string())?;
+        self.settings.rewrite().map_err(|error| engine::refuse!("{error}"))?;
         let reads_users = stores_users && !self.settings.overrides_file(SettingId::of("users"));
         self.note_saved(reads_users, self.rewritten_rows());
         Ok(())
@@ -395,10 +396,10 @@ impl Host for Server {
         self.process.role.get()
     }
 
-    fn change_role(&self, tx: &mut keyspace::Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String> {
+    fn change_role(&self, tx: &mut keyspace::Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, Error> {
         self.try_hooks()
             .filter(|_| self.shard() == 0)
-            .ok_or("ERR REPLICAOF cannot run here")?
+            .ok_or(Error::text("ERR REPLICAOF cannot run here"))?
             .operations
             .change_role(self, tx, change)
     }
@@ -419,7 +420,7 @@ impl Host for Server {
         self.node.counters.evicted.fetch_add(count, std::sync::atomic::Ordering::Relaxed);
     }
 
-    fn count_refusal(&self, db: DbId, error: &engine::Error) {
+    fn count_refusal(&self, db: DbId, error: &Error) {
         self.try_hooks().inspect(|hooks| hooks.router.count_refusal(db, error));
     }
 
@@ -444,9 +445,9 @@ impl Host for Server {
         self.try_hooks().map_or_else(Vec::new, |hooks| hooks.operations.findings(self.main(), is_visible))
     }
 
-    fn invitation(&self) -> Result<String, String> {
+    fn invitation(&self) -> Result<String, Error> {
         let hooks = self.try_hooks().ok_or(InvitationError::NoCluster);
-        hooks.and_then(|hooks| hooks.admin.invitation(self.main())).map_err(|error| error.to_string())
+        hooks.and_then(|hooks| hooks.admin.invitation(self.main())).map_err(|error| engine::refuse!("ERR {error}"))
     }
 }
 

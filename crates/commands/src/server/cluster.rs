@@ -407,7 +407,7 @@ fn members(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn invite(call: &mut Call<'_>) -> Result<Flow, Error> {
     view(call)?;
-    let command = call.host.invitation().map_err(|error| refuse!("ERR {error}"))?;
+    let command = call.host.invitation()?;
     call.reply.bulk(command.as_bytes());
     Ok(Flow::Done)
 }

@@ -86,7 +86,7 @@ fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let pairs: Vec<(&[u8], &[u8])> =
         (2..call.arg_count()).step_by(2).map(|at| (call.arg(at), call.arg(at + 1))).collect();
-    if let Some(edit) = call.host.set_node_settings(&pairs).map_err(|refusal| Error::Reply(refusal.into()))? {
+    if let Some(edit) = call.host.set_node_settings(&pairs)? {
         return acl::submit(call, edit);
     }
     call.reply.ok();
@@ -97,7 +97,7 @@ fn rewrite(call: &mut Call<'_>) -> Result<Flow, Error> {
     if call.host.setting("aclfile").unwrap_or_default().is_empty() {
         call.host.users().ensure_savable().map_err(|reason| Error::Reply(format!("ERR {reason}").into()))?;
     }
-    call.host.rewrite_settings().map_err(|refusal| Error::Reply(refusal.into()))?;
+    call.host.rewrite_settings()?;
     Ok(engine::handlers::acl::reply_saved(call))
 }
 

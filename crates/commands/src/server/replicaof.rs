@@ -64,7 +64,7 @@ fn replicaof(call: &mut Call<'_>) -> Result<Flow, Error> {
             }));
         }
         if call.tx.keyspace().ids().all(|id| call.tx.lock_partition_also(id)) {
-            let status = call.host.change_role(&mut call.tx, change).map_err(|error| Error::Reply(error.into()))?;
+            let status = call.host.change_role(&mut call.tx, change)?;
             call.reply.simple(status);
             return Ok(Flow::Done);
         }

@@ -503,8 +503,7 @@ pub fn submit(call: &mut Call<'_>, edit: Edit) -> Result<Flow, Error> {
     if call.may_wait {
         return Ok(Flow::Await(Await::Catalog(Box::new(edit))));
     }
-    let edited = call.host.edit_catalog(&mut call.tx, call.session.id, &edit);
-    let edited = edited.map_err(|error| Error::Reply(error.into()))?;
+    let edited = call.host.edit_catalog(&mut call.tx, call.session.id, &edit)?;
     edited.write(&edit, &mut call.reply);
     Ok(if edited.closes { Flow::Close } else { Flow::Done })
 }

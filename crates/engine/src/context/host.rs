@@ -2,6 +2,7 @@
 //!
 //! Deliberately not here: replies and their wording. A host returns facts; commands write the replies.
 
+use crate::Error;
 use crate::catalog::edit::{Edit, Edited};
 use crate::context::hot_keys::HotKeys;
 use crate::context::session::Session;
@@ -48,8 +49,8 @@ pub trait Host: UndoMemory + Send + Sync {
     /// All users.
     fn users(&self) -> &Users;
 
-    /// Reads the file that `aclfile` names. The error is the reply to the client.
-    fn read_users_file(&self) -> Result<String, String>;
+    /// Reads the file that `aclfile` names.
+    fn read_users_file(&self) -> std::io::Result<String>;
 
     /// Replaces that file atomically and durably. The error has already been logged.
     fn write_users_file(&self, text: &[u8]) -> Result<(), UsersFileKept>;
@@ -65,13 +66,13 @@ pub trait Host: UndoMemory + Send + Sync {
         false
     }
 
-    /// Changes the catalog in a transaction that has locked it. The error is the reply.
-    fn edit_catalog(&self, _tx: &mut keyspace::Tx<'_>, _client: u64, _edit: &Edit) -> Result<Edited, String> {
-        Err("ERR this node has no catalog".to_owned())
+    /// Changes the catalog in a transaction that has locked it.
+    fn edit_catalog(&self, _tx: &mut keyspace::Tx<'_>, _client: u64, _edit: &Edit) -> Result<Edited, Error> {
+        Err(Error::text("ERR this node has no catalog"))
     }
 
     /// As [`Host::set_settings`], but returns the edit that sets the cluster settings among `pairs`, if there are any.
-    fn set_node_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, String> {
+    fn set_node_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, Error> {
         self.set_settings(pairs).map(|()| None)
     }
 
@@ -101,11 +102,11 @@ pub trait Host: UndoMemory + Send + Sync {
     /// Names and values of the settings that match one of the globs, as CONFIG GET answers.
     fn settings_matching(&self, patterns: &[&[u8]]) -> Vec<(String, String)>;
 
-    /// Changes settings, all or none. The error is the reply.
-    fn set_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), String>;
+    /// Changes settings, all or none.
+    fn set_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), Error>;
 
-    /// Writes the settings back to the configuration file. The error is the reply.
-    fn rewrite_settings(&self) -> Result<(), String>;
+    /// Writes the settings back to the configuration file.
+    fn rewrite_settings(&self) -> Result<(), Error>;
 
     /// Resets the counters that INFO shows (CONFIG RESETSTAT).
     fn reset_statistics(&self, stats: &KeyspaceStats);
@@ -260,9 +261,9 @@ pub trait Host: UndoMemory + Send + Sync {
         Role::Primary
     }
 
-    /// Changes the role in a transaction that has locked all partitions. Both results are the text of the reply.
-    fn change_role(&self, _tx: &mut keyspace::Tx<'_>, _change: RoleChange<'_>) -> Result<&'static str, String> {
-        Err("ERR this node cannot follow a primary".to_owned())
+    /// Changes the role in a transaction that has locked all partitions. Returns the text of the reply.
+    fn change_role(&self, _tx: &mut keyspace::Tx<'_>, _change: RoleChange<'_>) -> Result<&'static str, Error> {
+        Err(Error::text("ERR this node cannot follow a primary"))
     }
 
     /// This node's link to a Redis primary. In a cluster, only the leader has one.
@@ -306,10 +307,9 @@ pub trait Host: UndoMemory + Send + Sync {
         Vec::new()
     }
 
-    /// The command that starts a new member of the cluster. It contains the cluster's secret. The error is a text for
-    /// the client.
-    fn invitation(&self) -> Result<String, String> {
-        Err("this node does not belong to a cluster".to_owned())
+    /// The command that starts a new member of the cluster. It contains the cluster's secret.
+    fn invitation(&self) -> Result<String, Error> {
+        Err(Error::text("ERR this node does not belong to a cluster"))
     }
 }
 

@@ -427,7 +427,11 @@ fn load(call: &mut Call<'_>) -> Result<Flow, Error> {
     let name = file_name(call)?;
     // A file with many users takes a while.
     call.host.scripts().step_aside();
-    let users = call.host.read_users_file().and_then(|text| parse_users(&name, &text, defaults(call)));
+    let users = call
+        .host
+        .read_users_file()
+        .map_err(|error| error.to_string())
+        .and_then(|text| parse_users(&name, &text, defaults(call)));
     let users = users.map_err(|problem| {
         refuse!(
             "ERR {problem}. WARNING: ACL errors detected, no change to the previously active ACL rules was performed"

@@ -386,7 +386,7 @@ impl Server {
         let written = self.write_rows(tx, |rows| {
             let changes = self.changes_of(edit, rows)?;
             for rule in self.new_rules(rows, &changes) {
-                rule.ensure_readable_in_transaction(self).map_err(CatalogError::LocksOut)?;
+                rule.ensure_readable_in_transaction(self)?;
             }
             Ok(changes)
         });

@@ -6,6 +6,7 @@
 //!
 //! Deliberately not here: how the members are asked (`cluster::member::features`).
 
+use super::CatalogError;
 use crate::Server;
 use clients::workers::run_aside;
 use engine::acl::catalog::{Changes, Rows, USER};
@@ -48,8 +49,8 @@ impl NewRule {
         )
     }
 
-    /// Asks the members, and blocks meanwhile. The error is a reply.
-    pub(super) fn ensure_readable_in_transaction(&self, server: &Server) -> Result<(), String> {
+    /// Asks the members, and blocks meanwhile.
+    pub(super) fn ensure_readable_in_transaction(&self, server: &Server) -> Result<(), CatalogError> {
         let asked = async { timeout(TRANSACTION_WAIT_MAX, server.admin().unable_to_read(server, self.feature)).await };
         let runtime = Handle::try_current().ok().filter(|one| one.runtime_flavor() == RuntimeFlavor::MultiThread);
         let unanswered_at = &server.process.catalog().unanswered_at;
@@ -59,8 +60,10 @@ impl NewRule {
         };
         match runtime.filter(|_| may_ask).and_then(ask) {
             Some(blockers) if blockers.is_empty() => Ok(()),
-            Some(blockers) => Err(self.refusal(&blockers.join("; "))),
-            None => Err(self.refusal("a member has not answered in time; run the command outside MULTI")),
+            Some(blockers) => Err(CatalogError::LocksOut(self.refusal(&blockers.join("; ")))),
+            None => Err(CatalogError::LocksOut(
+                self.refusal("a member has not answered in time; run the command outside MULTI"),
+            )),
         }
     }
 }

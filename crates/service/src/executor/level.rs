@@ -18,6 +18,7 @@ use net::future::BoxFuture;
 use node::Node;
 use node::cluster::Cluster;
 use replication::{Member, Role};
+use std::fmt;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -29,6 +30,28 @@ use wire::args::Args;
 const ALL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often the number of voting members is read again meanwhile.
 const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Why a command has not reached the level ALL in time. `Display` is the error reply.
+enum MissingCopies {
+    /// Only `count` of the other voters have it.
+    OnFollowers {
+        count: usize,
+        others: usize,
+    },
+    OnLeader,
+}
+
+impl fmt::Display for MissingCopies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            MissingCopies::OnFollowers { count, others } => {
+                write!(f, "NOREPLICAS only {count} of {others} other voting members have this on disk")?;
+            }
+            MissingCopies::OnLeader => f.write_str("NOREPLICAS the leader does not have this on disk yet")?,
+        }
+        f.write_str(". If the command wrote, the write stays")
+    }
+}
 
 impl Executor {
     /// Runs one command at a level of its own.
@@ -101,6 +124,7 @@ impl Executor {
                     wait_for_own_disk(&node, cluster).await
                 };
                 if let Err(missing) = self.unless_closed(copied).await? {
+                    let missing = missing.to_string();
                     self.out.truncate(start);
                     self.scratch.apart.truncate(start);
                     self.server.statistics.failures.note_reply(missing.as_bytes());
@@ -124,8 +148,8 @@ impl Executor {
     }
 }
 
-/// Waits until the other voting members have everything before `end` on disk. The error is the reply.
-async fn wait_for_all_replicas(cluster: &Cluster, end: Position) -> Result<(), String> {
+/// Waits until the other voting members have everything before `end` on disk.
+async fn wait_for_all_replicas(cluster: &Cluster, end: Position) -> Result<(), MissingCopies> {
     let begun = Instant::now();
     loop {
         let members = cluster.members();
@@ -139,20 +163,17 @@ async fn wait_for_all_replicas(cluster: &Cluster, end: Position) -> Result<(), S
         }
         if ALL_WAIT_MAX <= begun.elapsed() {
             let count = cluster.copies(end, 0).await;
-            return Err(format!(
-                "NOREPLICAS only {count} of {others} other voting members have this on disk. If the command wrote, the write stays"
-            ));
+            return Err(MissingCopies::OnFollowers { count, others });
         }
     }
 }
 
-/// Waits until the leader has synced the entries that it has sent. The others can commit them without it. The error is the reply.
-async fn wait_for_own_disk(node: &Node, cluster: &Cluster) -> Result<(), String> {
+/// Waits until the leader has synced the entries that it has sent. The others can commit them without it.
+async fn wait_for_own_disk(node: &Node, cluster: &Cluster) -> Result<(), MissingCopies> {
     let (begun, end) = (Instant::now(), cluster.sync_end().min(node.journal.content_end()));
     while node.journal.acknowledged() < end {
         if ALL_WAIT_MAX <= begun.elapsed() {
-            return Err("NOREPLICAS the leader does not have this on disk yet. If the command wrote, the write stays"
-                .to_owned());
+            return Err(MissingCopies::OnLeader);
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

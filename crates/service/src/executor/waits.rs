@@ -523,7 +523,7 @@ impl Executor {
                 };
                 match server.operations().change_role_everywhere(&server, change).await {
                     Ok(status) => Reply::new(&mut self.out, self.session.protocol).simple(status),
-                    Err(error) => self.reply_error(&error),
+                    Err(error) => self.reply_error(error.reply()),
                 }
             }
             Await::Catalog(ref edit) => return self.edit_catalog(edit).await,

@@ -295,15 +295,20 @@ pub trait Operations: Send + Sync {
     /// Writes all keys into an RDB file, for SYNC.
     fn write_rdb_file(&self, server: Arc<Server>) -> BoxFuture<'static, io::Result<RdbFile>>;
 
-    /// Runs REPLICAOF in a transaction that has locked all partitions. Both results are the text of the reply.
-    fn change_role(&self, server: &Server, tx: &mut Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String>;
+    /// Runs REPLICAOF in a transaction that has locked all partitions. Returns the text of the reply.
+    fn change_role(
+        &self,
+        server: &Server,
+        tx: &mut Tx<'_>,
+        change: RoleChange<'_>,
+    ) -> Result<&'static str, engine::Error>;
 
     /// Runs REPLICAOF on the leader of a cluster with several shards. Returns when all ALIVE members have the new role.
     fn change_role_everywhere<'f>(
         &self,
         server: &'f Arc<Server>,
         change: RoleChange<'f>,
-    ) -> BoxFuture<'f, Result<&'static str, String>>;
+    ) -> BoxFuture<'f, Result<&'static str, engine::Error>>;
 
     /// Whether the current link to a primary is writing to other shards. The partition of the catalog must be locked.
     fn has_announced_write(&self, server: &Server) -> bool;

@@ -9,6 +9,7 @@ pub use log::Log;
 use base::glob::{Case, glob_matches};
 use base::{BlobFileId, DbId, TimeMs};
 use commands::groups::table;
+use engine::Error;
 use engine::Scripts;
 use engine::acl::Users;
 use engine::cluster::ClusterView;
@@ -102,7 +103,7 @@ impl Host for TestHost {
         &self.users
     }
 
-    fn read_users_file(&self) -> Result<String, String> {
+    fn read_users_file(&self) -> std::io::Result<String> {
         Ok(String::from_utf8(self.users_file.lock().expect("nobody panicked while holding it").clone()).expect("text"))
     }
 
@@ -148,7 +149,7 @@ impl Host for TestHost {
         matching.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
-    fn set_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), String> {
+    fn set_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), Error> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut settings = self.settings.lock().expect("nobody panicked while holding it");
         for (name, value) in pairs {
@@ -157,8 +158,8 @@ impl Host for TestHost {
         Ok(())
     }
 
-    fn rewrite_settings(&self) -> Result<(), String> {
-        Err("ERR The server is running without a config file".to_owned())
+    fn rewrite_settings(&self) -> Result<(), Error> {
+        Err(Error::text("ERR The server is running without a config file"))
     }
 
     fn reset_statistics(&self, _figures: &KeyspaceStats) {}
