@@ -2,7 +2,7 @@
 //!
 //! The leader replays the handshake, and checks the login again. The connection closes when that leader changes.
 //!
-//! Deliberately not here: carrying the bytes (`cluster/forwarding`).
+//! Deliberately not here: carrying the bytes (the crate `cluster`).
 
 use crate::refusal::Refusal;
 use base::DbId;
