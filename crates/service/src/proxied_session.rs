@@ -1,4 +1,4 @@
-//! What the session of a relayed connection needs from its leader (ADR 0074): the client's login, and receipts for its writes.
+//! What the session of a proxied connection needs from its leader (ADR 0074): the client's login, and receipts for its writes.
 //!
 //! A session is one long call. Each of its receipts has pairs of replies: a number that the session has chosen for the write,
 //! and its result.
@@ -7,10 +7,9 @@
 
 use crate::Server;
 use crate::executor::{CallError, Executor, Transport};
-use crate::protocol::Relayed;
+use crate::protocol::Proxied;
 use crate::socket::End;
 use engine::receipts::Receipts;
-use node::manifest::Features;
 use routing::call::{Answer, Outcome};
 use routing::ticket::Question;
 use std::collections::BTreeMap;
@@ -31,11 +30,6 @@ pub enum ResolveError {
 }
 
 impl Server {
-    /// Whether this node is in a cluster with the feature `failover`.
-    pub fn has_relays(&self) -> bool {
-        self.is_cluster_member() && self.main().node.features.is_enabled(Features::FAILOVER)
-    }
-
     /// The reply of each write that [`write_with_receipt`] has committed after the ticket's horizon, by its number.
     pub async fn writes_of(self: &Arc<Self>, ticket: Ticket) -> Result<BTreeMap<u64, i64>, ResolveError> {
         let bytes = self.answer_about_ticket(Question::Resolve(ticket)).await.ok_or(ResolveError::NotLeader)?;
@@ -48,7 +42,7 @@ impl Server {
     }
 }
 
-impl Relayed {
+impl Proxied {
     /// A pinned executor with the user that the first node has authenticated. It is logged out if that user is missing here.
     pub fn executor(&self, protocol: &str) -> Executor {
         let mut executor = Executor::new(Arc::clone(&self.server), Arc::clone(&self.client), protocol).pinned();

@@ -7,7 +7,7 @@ use base::DbId;
 use config::Port;
 use engine::shards::Goal;
 use service::executor::{BoxFuture, ErrorReply};
-use service::protocol::{Accepted, Protocol, Relayed};
+use service::protocol::{Accepted, Protocol, Proxied};
 use std::sync::Arc;
 
 impl Protocol for Broker {
@@ -19,7 +19,7 @@ impl Protocol for Broker {
         Box::pin(AmqpConnection::new(self, accepted).serve())
     }
 
-    fn serve_relayed(self: Arc<Self>, proxied: Relayed) -> BoxFuture<'static, ()> {
+    fn serve_proxied(self: Arc<Self>, proxied: Proxied) -> BoxFuture<'static, ()> {
         Box::pin(session::serve(self, proxied))
     }
 

@@ -415,7 +415,7 @@ impl ClientRegistry {
     }
 
     /// Lets the connections that a stopping member has forwarded end between two requests. Call it until they have.
-    /// The relay of an AMQP connection tells its session instead, in order with the client's input.
+    /// The proxy of an AMQP connection tells its session instead, in order with the client's input.
     pub fn stop_clients_of(&self, member: MemberId, selects: impl Fn(&Client) -> bool) {
         let is_of_member = |client: &&Arc<Client>| client.first_node.get() == Some(&member);
         for client in self.connected.lock().clients.values().filter(is_of_member) {

@@ -1,4 +1,4 @@
-//! The start of a forwarded AMQP connection. With the feature `failover`, a relay serves the client instead (ADR 0074).
+//! The start of a forwarded AMQP connection. With the feature `failover`, a proxy serves the client instead (ADR 0074).
 
 use net::stream::Stream;
 use std::io;

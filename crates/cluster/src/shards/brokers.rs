@@ -130,7 +130,7 @@ async fn answer_here(server: Arc<Server>, db: DbId, topic: Topic, body: Vec<u8>)
         Topic::Management => server.protocol_of(Port::AmqpHttp)?.answer(body).await,
         Topic::Setting => server.answer_setting(&body),
         Topic::Messages => server.router().await_messages(server.shard()).await.then(Vec::new),
-        Topic::RollCall => None,
+        Topic::Poll => None,
     }
 }
 
@@ -138,8 +138,8 @@ async fn answer_here(server: Arc<Server>, db: DbId, topic: Topic, body: Vec<u8>)
 pub(crate) async fn answer(coordinator: &Coordinator, question: &[u8]) -> Vec<u8> {
     let [db, topic, body @ ..] = question else { return Vec::new() };
     let topic = Topic::decode(*topic);
-    if topic == Some(Topic::RollCall) {
-        return super::roll_call::answer(&coordinator.server, body).unwrap_or_default();
+    if topic == Some(Topic::Poll) {
+        return super::poll::answer(&coordinator.server, body).unwrap_or_default();
     }
     let (Some(db), Some(topic)) = ((usize::from(*db) < DB_COUNT).then_some(DbId(*db)), topic) else {
         return Vec::new();

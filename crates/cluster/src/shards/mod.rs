@@ -27,8 +27,8 @@
 //! | `remote_clients` | has the leader of shard 0 list the clients of this node |
 //! | `client_nodes` | checks that the nodes answer whose clients wait on this one |
 //! | `messages`, `events` | relay messages and invalidations to the subscribers |
-//! | `relays` | links the relay of an AMQP connection to that leader |
-//! | `roll_call` | asks all members for their relays, and whether they have restarted |
+//! | `proxies` | links the proxy of an AMQP connection to that leader |
+//! | `poll` | asks all members for their proxies, and whether they have restarted |
 //! | `subscriptions` | each node sends its subscription counts to all others |
 //! | `figures` | keys over several shards, for INFO and the metrics |
 //! | `cut`, `pins` | the files of all shards at one moment, for a backup |
@@ -53,14 +53,14 @@ mod figures;
 pub(crate) mod messages;
 mod notifications;
 pub(crate) mod pins;
+mod poll;
 pub(crate) mod protocols;
-mod relays;
+mod proxies;
 mod remote_clients;
 pub(crate) mod replica;
 pub(crate) mod reports;
 pub mod requests;
 pub(crate) mod rescue;
-mod roll_call;
 pub(crate) mod router;
 pub mod rows;
 pub mod shutdown;

@@ -108,15 +108,15 @@ impl Router for ShardManager {
         db: DbId,
         login: &'f ForwardedClient,
     ) -> BoxFuture<'f, Result<Leader, ReachError>> {
-        Box::pin(super::relays::reach_leader(main, db, login))
+        Box::pin(super::proxies::reach_leader(main, db, login))
     }
 
-    fn open_relays<'f>(&self, server: &'f Server) -> BoxFuture<'f, Option<BTreeSet<u64>>> {
-        Box::pin(super::roll_call::open_relays(server))
+    fn open_proxies<'f>(&self, server: &'f Server) -> BoxFuture<'f, Option<BTreeSet<u64>>> {
+        Box::pin(super::poll::open_proxies(server))
     }
 
     fn has_restarted<'f>(&self, server: &'f Server) -> BoxFuture<'f, bool> {
-        Box::pin(super::roll_call::has_restarted(server))
+        Box::pin(super::poll::has_restarted(server))
     }
 
     fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, ReachError>> {

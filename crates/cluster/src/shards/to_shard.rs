@@ -18,7 +18,7 @@ use replication::MemberId;
 use service::Server;
 use service::executor::Executor;
 use service::hooks::ReachError;
-use service::protocol::{Accepted, LeaderEpoch, Relayed};
+use service::protocol::{Accepted, LeaderEpoch, Proxied};
 use service::server::forwarded_client::{ClientProtocol, ForwardedClient};
 use service::socket::Socket;
 use std::io;
@@ -26,8 +26,8 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// Added to the database if the stream is the link of a relay. It needs the feature `failover`.
-pub(super) const RELAYED: u8 = 1 << 7;
+/// Added to the database if the stream is the link of a proxy. It needs the feature `failover`.
+pub(super) const PROXIED: u8 = 1 << 7;
 
 /// Has the leader of a database serve a connection to its end. `input` is what that leader must read first.
 ///
@@ -108,7 +108,7 @@ async fn await_recall(server: &Server, shard: u32, node: NodeId, protocol: Clien
 /// Serves a client that another node forwards to a shard.
 pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream, source: Option<MemberId>) -> io::Result<()> {
     let flagged_db = stream.read_u8().await?;
-    let db = flagged_db & !RELAYED;
+    let db = flagged_db & !PROXIED;
     let server =
         (usize::from(db) < DB_COUNT).then(|| ShardManager::of(&coordinator.server).leading_server(DbId(db))).flatten();
     let epoch = server.as_ref().map(|server| server.leader_epoch());
@@ -120,16 +120,16 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream, source:
     if !matches!(port, Port::Amqp | Port::Gearman) {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    if flagged_db & RELAYED != 0 {
-        return serve_relayed(server, epoch, forwarded, stream, source).await;
+    if flagged_db & PROXIED != 0 {
+        return serve_proxied(server, epoch, forwarded, stream, source).await;
     }
     let upstream = Upstream::of(&stream, source)?;
     serve_client(server, stream, upstream, forwarded, (port, true), await_death(coordinator, source)).await;
     Ok(())
 }
 
-/// Serves the link of a relay.
-async fn serve_relayed(
+/// Serves the link of a proxy.
+async fn serve_proxied(
     server: Arc<Server>,
     epoch: LeaderEpoch,
     login: ForwardedClient,
@@ -142,7 +142,7 @@ async fn serve_relayed(
         stream.write_u8(0).await?;
         return stream.flush().await;
     };
-    // The relay has seen it log in, and closes it if it is silent.
+    // The proxy has seen it log in, and closes it if it is silent.
     client.set_forwarded(true);
     if let Some(source) = source {
         client.set_first_node(source);
@@ -150,7 +150,7 @@ async fn serve_relayed(
     let clients = Arc::clone(&server.clients);
     let id = client.id();
     if stream.write_u8(1).await.is_ok() && stream.flush().await.is_ok() {
-        protocol.serve_relayed(Relayed { server, epoch, client, is_remote: true, login, link: Box::new(stream) }).await;
+        protocol.serve_proxied(Proxied { server, epoch, client, is_remote: true, login, link: Box::new(stream) }).await;
     }
     clients.unregister(id);
     Ok(())

@@ -136,7 +136,7 @@ pub trait Router: Send + Sync {
     /// Whether a shard has had no leader for so long that commands should fail at once.
     fn is_down(&self, shard: u32) -> bool;
 
-    /// Finds the leader of a database for the relay of an AMQP client.
+    /// Finds the leader of a database for the proxy of an AMQP client.
     fn reach_leader<'f>(
         &self,
         main: &'f Arc<Server>,
@@ -144,11 +144,11 @@ pub trait Router: Send + Sync {
         login: &'f ForwardedClient,
     ) -> BoxFuture<'f, Result<Leader, ReachError>>;
 
-    /// Asks all members for their AMQP relays to the shard of `server`. `None` if one may be running, but has not answered.
-    fn open_relays<'f>(&self, server: &'f Server) -> BoxFuture<'f, Option<BTreeSet<u64>>>;
+    /// Asks all members for their AMQP proxies to the shard of `server`. `None` if one may be running, but has not answered.
+    fn open_proxies<'f>(&self, server: &'f Server) -> BoxFuture<'f, Option<BTreeSet<u64>>>;
 
     /// Whether `server` is its shard's first leader since a restart of the cluster: a majority of its voters answers, and no member
-    /// that answers has known an earlier leader, or has a relay.
+    /// that answers has known an earlier leader, or has a proxy.
     fn has_restarted<'f>(&self, server: &'f Server) -> BoxFuture<'f, bool>;
 
     /// Implements [`Server::ask_leader`].

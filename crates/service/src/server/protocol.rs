@@ -26,8 +26,8 @@ pub trait Protocol: Send + Sync {
     /// Serves a client until its connection ends.
     fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()>;
 
-    /// Serves the session of a connection whose socket stays with a relay on the client's node.
-    fn serve_relayed(self: Arc<Self>, _relayed: Relayed) -> BoxFuture<'static, ()> {
+    /// Serves the session of a connection whose socket stays with a proxy on the client's node.
+    fn serve_proxied(self: Arc<Self>, _proxied: Proxied) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
 
@@ -64,37 +64,37 @@ pub trait Protocol: Send + Sync {
     }
 }
 
-/// The stream between a relay and its session.
+/// The stream between a proxy and its session.
 pub trait LinkStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> LinkStream for S {}
 
-/// The leader of a database, as a relay has reached it.
+/// The leader of a database, as a proxy has reached it.
 pub enum Leader {
     /// A replica on this node.
     Local(Arc<Server>),
     /// Another node.
     Remote {
-        /// The stream to [`Protocol::serve_relayed`] there.
+        /// The stream to [`Protocol::serve_proxied`] there.
         link: Box<dyn LinkStream>,
         /// Ready when that node has a successor.
         replaced: BoxFuture<'static, ()>,
     },
 }
 
-/// A new link from a relay.
-pub struct Relayed {
+/// A new link from a proxy.
+pub struct Proxied {
     /// The replica that leads the client's database.
     pub server: Arc<Server>,
-    /// Its epoch before the relay could send anything. In a later one, the relay's state may be out of date.
+    /// Its epoch before the proxy could send anything. In a later one, the proxy's state may be out of date.
     pub epoch: LeaderEpoch,
     /// The client's entry in this node's list of connections.
     pub client: Arc<Client>,
-    /// The relay is on another node. Otherwise it shares that entry.
+    /// The proxy is on another node. Otherwise it shares that entry.
     pub is_remote: bool,
     /// The client's user.
     pub login: ForwardedClient,
-    /// The stream to the relay.
+    /// The stream to the proxy.
     pub link: Box<dyn LinkStream>,
 }
 

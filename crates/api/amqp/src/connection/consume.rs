@@ -174,7 +174,7 @@ impl AmqpConnection {
         let vhost = self.vhost();
         let is_unmarked =
             || vhost.topology.lock().queues.get(queue).is_some_and(|one| one.is_auto_delete && !one.was_consumed);
-        if self.broker.server.has_relays() && is_unmarked() {
+        if self.broker.server.has_failover() && is_unmarked() {
             self.wait_for_unpause().await?;
             let mut changes = changes::begin(&self.broker, &vhost).await;
             logged(changes.mark_consumed(queue).await, "mark an auto-delete queue")?;

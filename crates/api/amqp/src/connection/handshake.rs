@@ -155,7 +155,7 @@ impl AmqpConnection {
 
     /// Whether the client has connected to this node, and its connection can survive a change of leader.
     fn needs_proxy(&self) -> bool {
-        self.broker.server.has_relays() && self.executor.session.hops == 0
+        self.broker.server.has_failover() && self.executor.session.hops == 0
     }
 
     /// Finds a virtual host, and returns what a session needs in order to open it.

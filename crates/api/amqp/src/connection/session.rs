@@ -18,7 +18,7 @@ use crate::names;
 use crate::refusal::{MethodError, Refusal};
 use engine::receipts::CallId;
 use service::executor::CallError;
-use service::protocol::Relayed;
+use service::protocol::Proxied;
 use service::proxied_session::{Ticket, await_epoch_end, write_with_receipt};
 use service::socket::End;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use wire::amqp::{Method, MethodKind};
 const NO_SHARD: u32 = u32::MAX;
 
 /// Serves a session until its link, its connection or the leader's epoch ends.
-pub async fn serve(broker: Arc<Broker>, proxied: Relayed) {
+pub async fn serve(broker: Arc<Broker>, proxied: Proxied) {
     let client = proxied.client.id();
     let epoch = proxied.epoch;
     tokio::select! {
@@ -52,9 +52,9 @@ async fn read_opening(link: &mut Link) -> Option<Box<Opening>> {
     }
 }
 
-async fn serve_in_epoch(broker: &Arc<Broker>, proxied: Relayed) {
+async fn serve_in_epoch(broker: &Arc<Broker>, proxied: Proxied) {
     let executor = proxied.executor("amqp");
-    let Relayed { epoch, client, is_remote, link, .. } = proxied;
+    let Proxied { epoch, client, is_remote, link, .. } = proxied;
     let mut link = Link::new(link);
     let Some(opening) = read_opening(&mut link).await else { return };
     if broker.server.must_forward() || !broker.load().await {

@@ -17,7 +17,7 @@ use clients::failures::Failure;
 use config::Port;
 use service::Server;
 use service::executor::BoxFuture;
-use service::protocol::{Leader, LinkStream, Relayed};
+use service::protocol::{Leader, LinkStream, Proxied};
 use service::server::forwarded_client::ForwardedClient;
 use service::socket::{Socket, Unsent, has_left_in_freeze};
 use std::future::pending;
@@ -174,8 +174,8 @@ impl Proxy {
         let (near, far) = tokio::io::duplex(LOCAL_LINK_BYTES);
         let epoch = server.leader_epoch();
         let proxied =
-            Relayed { server, epoch, client, is_remote: false, login: self.login.clone(), link: Box::new(far) };
-        tokio::join!(self.serve_link(Box::new(near), Box::pin(pending())), protocol.serve_relayed(proxied)).0
+            Proxied { server, epoch, client, is_remote: false, login: self.login.clone(), link: Box::new(far) };
+        tokio::join!(self.serve_link(Box::new(near), Box::pin(pending())), protocol.serve_proxied(proxied)).0
     }
 
     /// Uses a link until it fails, or the connection is closed.
@@ -239,7 +239,7 @@ impl Proxy {
     fn apply(&mut self, report: Report<'_>) -> Result<(), Truncated> {
         self.backlog.advance(report.handled, report.unstored)?;
         if self.mirror.is_empty() {
-            self.server.shards().amqp_relays.lock().insert(self.settings.id, self.settings.db);
+            self.server.shards().amqp_proxies.lock().insert(self.settings.id, self.settings.db);
         } else if self.is_client_gone && !self.link.is_established {
             // The client has left during the pause. A late purge or deletion could undo what it has done elsewhere since.
             self.backlog.drop_from_first_change();
@@ -376,7 +376,7 @@ impl Proxy {
 
     /// Lets a poll of all members show that no session will continue the connection.
     fn unlist(&self) {
-        self.server.shards().amqp_relays.lock().remove(&self.settings.id);
+        self.server.shards().amqp_proxies.lock().remove(&self.settings.id);
     }
 
     /// Ends the client's stream. Errors are ignored, because the connection ends in any case.

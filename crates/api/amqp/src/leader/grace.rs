@@ -122,7 +122,7 @@ async fn poll_members(broker: &Arc<Broker>) -> bool {
     // The answers say nothing about a connection that leaves after the question.
     let asked_at = Instant::now();
     let absent = broker.sessions.absent();
-    let Some(open) = broker.server.router().open_relays(&broker.server).await else { return false };
+    let Some(open) = broker.server.router().open_proxies(&broker.server).await else { return false };
     let mut is_settled = open.iter().all(|id| broker.sessions.client_of(*id).is_some());
     for (id, attempt) in absent {
         is_settled &= open.contains(&id) || release(broker, id, attempt).await.unwrap_or(false);

@@ -53,7 +53,7 @@ impl Broker {
         self.registry.write().clear_named();
         self.registry.write().set_dbs(dbs);
         let numbered = self.registry.read().numbered();
-        let is_failover = self.server.has_relays() && !self.server.router().has_restarted(&self.server).await;
+        let is_failover = self.server.has_failover() && !self.server.router().has_restarted(&self.server).await;
         for vhost in &numbered {
             if self.load_database(vhost, is_failover).await.is_err() {
                 return false;

@@ -110,7 +110,7 @@ net::tags! {
         /// A question for the protocol of `amqp-http-port`.
         Management = 3,
         /// What a member has kept from before an election. Any member answers it.
-        RollCall = 4,
+        Poll = 4,
         /// The value of a node setting. It needs the feature `failover`.
         Setting = 5,
         /// The answer is empty, and follows the messages that the shard has published so far. It needs the feature `failover`.

@@ -80,7 +80,7 @@ pub struct Shards {
     /// The keys that clients of any node watch here, by their tokens.
     pub watches: Mutex<HashMap<u64, Watched>>,
     /// The AMQP connections of this node that a new leader would continue, by their ids.
-    pub amqp_relays: Mutex<BTreeMap<u64, base::DbId>>,
+    pub amqp_proxies: Mutex<BTreeMap<u64, base::DbId>>,
     /// The clients of other nodes that call this one.
     pub remote_clients: Arc<remote_clients::RemoteClients>,
     /// The clients of other nodes to which clients of this one redirect their invalidations.

@@ -1,8 +1,8 @@
-//! The leader of a shard asks all members what they have kept from before: their AMQP relays, and an earlier leader (ADR 0074).
+//! The leader of a shard asks all members what they have kept from before: their AMQP proxies, and an earlier leader (ADR 0074).
 //!
 //! ```text
 //! question   0 topic:u8 shard:u32 databases:u16        framed as in `brokers.rs`
-//! answer     member:u64 first_term:u64 id:u64*         the ids are of its relays to those databases
+//! answer     member:u64 first_term:u64 id:u64*         the ids are of its proxies to those databases
 //! ```
 //! Numbers are little-endian. It needs the feature `failover`.
 //!
@@ -29,7 +29,7 @@ struct Answer {
     member: MemberId,
     /// The first term in which its process has known a leader of the shard; 0 if there is none.
     first_term: u64,
-    relays: Vec<u64>,
+    proxies: Vec<u64>,
 }
 
 /// Answers the body of a question.
@@ -39,15 +39,15 @@ pub(super) fn answer(main: &Server, body: &[u8]) -> Result<Vec<u8>, Truncated> {
     let dbs = u16::from_le_bytes(reader.array()?);
     let cluster = replica.as_ref().and_then(|replica| replica.node.cluster.as_ref());
     let head = cluster.map_or([0, 0], |cluster| [cluster.me().0, cluster.first_term()]);
-    let relays = main.shards().amqp_relays.lock();
-    let ids = relays.iter().filter(|(_, db)| dbs >> db.0 & 1 == 1).map(|(id, _)| *id);
+    let proxies = main.shards().amqp_proxies.lock();
+    let ids = proxies.iter().filter(|(_, db)| dbs >> db.0 & 1 == 1).map(|(id, _)| *id);
     Ok(head.into_iter().chain(ids).flat_map(u64::to_le_bytes).collect())
 }
 
 /// Asks all members, including this one.
 fn ask_all(server: &Server) -> Option<JoinSet<io::Result<Answer>>> {
     let coordinator = ShardManager::of(server).coordinator().ok()?;
-    let mut question = vec![0, Topic::RollCall as u8];
+    let mut question = vec![0, Topic::Poll as u8];
     question.extend(server.shard().to_le_bytes());
     question.extend(server.whole_databases().to_le_bytes());
     let mut asked = JoinSet::new();
@@ -59,19 +59,19 @@ fn ask_all(server: &Server) -> Option<JoinSet<io::Result<Answer>>> {
             let mut numbers = bytes.as_chunks::<8>().0.iter().copied().map(u64::from_le_bytes);
             let member = MemberId(numbers.next().ok_or(io::ErrorKind::InvalidData)?);
             let first_term = numbers.next().ok_or(io::ErrorKind::InvalidData)?;
-            Ok(Answer { member, first_term, relays: numbers.collect() })
+            Ok(Answer { member, first_term, proxies: numbers.collect() })
         });
     }
     Some(asked)
 }
 
-/// Implements [`Router::open_relays`](service::hooks::Router::open_relays).
-pub(super) async fn open_relays(server: &Server) -> Option<BTreeSet<u64>> {
+/// Implements [`Router::open_proxies`](service::hooks::Router::open_proxies).
+pub(super) async fn open_proxies(server: &Server) -> Option<BTreeSet<u64>> {
     let mut asked = ask_all(server)?;
     let mut ids = BTreeSet::new();
     while let Some(joined) = asked.join_next().await {
         match joined.ok()? {
-            Ok(answer) => ids.extend(answer.relays),
+            Ok(answer) => ids.extend(answer.proxies),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
             Err(_) => return None,
         }
@@ -95,7 +95,7 @@ pub(super) async fn has_restarted(server: &Server) -> bool {
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
             _ => return false,
         };
-        if earlier_terms.contains(&answer.first_term) || !answer.relays.is_empty() {
+        if earlier_terms.contains(&answer.first_term) || !answer.proxies.is_empty() {
             return false;
         }
         restarted_count += usize::from(members.role(answer.member) == Some(Role::Voter));

@@ -1,13 +1,13 @@
-//! Links the relay of an AMQP connection to the leader of its database (ADR 0074).
+//! Links the proxy of an AMQP connection to the leader of its database (ADR 0074).
 //!
-//! A link opens as in `to_shard.rs`, with [`RELAYED`] added to the database. The leader then sends 1, or 0 if `maxclients` refuses
+//! A link opens as in `to_shard.rs`, with [`PROXIED`] added to the database. The leader then sends 1, or 0 if `maxclients` refuses
 //! the client.
 //!
 //! Deliberately not here: what is sent on it (`api_amqp::failover`).
 
 use super::ShardManager;
 use super::brokers::{DIAL_TIME_MAX, Search};
-use super::to_shard::{RELAYED, offer};
+use super::to_shard::{PROXIED, offer};
 use base::DbId;
 use service::Server;
 use service::hooks::ReachError;
@@ -31,8 +31,8 @@ pub(super) async fn reach_leader(main: &Arc<Server>, db: DbId, login: &Forwarded
             let server = Arc::clone(main);
             let mut replaced = Box::pin(async move { ShardManager::of(&server).await_successor(shard, node).await });
             let opening = async {
-                let mut stream = timeout(DIAL_TIME_MAX, offer(main, node, db.0 | RELAYED, &state)).await.ok()?.ok()?;
-                // A firewall may drop only this connection. The relay must resume before its session's grace period ends.
+                let mut stream = timeout(DIAL_TIME_MAX, offer(main, node, db.0 | PROXIED, &state)).await.ok()?.ok()?;
+                // A firewall may drop only this connection. The proxy must resume before its session's grace period ends.
                 net::handshake::limit_retransmission(stream.tcp()).ok()?;
                 Some((timeout(DIAL_TIME_MAX, stream.read_u8()).await.ok()?.ok()?, stream))
             };
