@@ -84,7 +84,7 @@ impl Broker {
             let text = format!("vhost '{}' is a database, and cannot be deleted", vhost.name);
             return Err(Refusal::precondition_failed(text).into());
         }
-        let one_at_a_time = self.registry_lock.lock().await;
+        let _one_at_a_time = self.registry_lock.lock().await;
         let mut changes = changes::begin(self, vhost).await;
         if vhost.is_deleted() {
             return Ok(changes.token());
@@ -93,21 +93,21 @@ impl Broker {
         changes.set_quorum_by_default(false).await?;
         changes.remove_vhost().await?;
         self.registry.write().remove(vhost);
-        let mut closing = Vec::new();
-        for (client, info) in self.connections.lock().iter().filter(|(_, info)| info.vhost == vhost.name) {
+        for info in self.connections.lock().values().filter(|info| info.vhost == vhost.name) {
             info.mailbox.interrupt();
-            closing.push(*client);
         }
-        let token = changes.token();
-        drop((changes, one_at_a_time));
-        // As with RabbitMQ, a client that deletes its own virtual host must find its connection closed afterwards.
+        Ok(changes.token())
+    }
+
+    /// Waits briefly until the connections of a deleted virtual host have ended. As with RabbitMQ, a client that deletes its own
+    /// virtual host must find its connection closed afterwards.
+    pub async fn await_closed_connections(&self, name: &[u8]) {
         let begun = Instant::now();
-        while !closing.is_empty() && begun.elapsed() < CLOSE_WAIT_MAX {
+        while self.connections.lock().values().any(|info| info.vhost.as_bytes() == name)
+            && begun.elapsed() < CLOSE_WAIT_MAX
+        {
             tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
-            let connections = self.connections.lock();
-            closing.retain(|client| connections.contains_key(client));
         }
-        Ok(token)
     }
 
     /// Deletes the queues, exchanges, bindings and policies of a virtual host. Its connections stay open.

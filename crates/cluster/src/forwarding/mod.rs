@@ -18,7 +18,7 @@
 //! | `unframed.rs` | forwarding without frames |
 //! | `stop.rs` | ends the forwarded connections of a stopping node |
 //!
-//! The frames are in `net::link`, the leader's end in `net::forwarded`, and a client's state in `service::forwarding`.
+//! The frames are in `net::link`, the leader's end in `net::forwarded`, and a client's state in `service::server::forwarded_client`.
 //!
 //! Invariant: with frames, a client's bytes pass through at most two nodes. Without, it is forwarded at most [`HOPS_MAX`] times.
 

@@ -5,7 +5,7 @@
 //! | `Local` | [`End::NotLeader`]: the protocol forwards the connection | a call | single nodes, forwarded connections |
 //! | `Calling` | a call | a call | HTTP and S3, until the cluster has the feature `failover` |
 //! | `Resident` | a call, which is repeated on the next leader | a call | RESP, HTTP and S3 |
-//! | `Pinned` | [`End::NotLeader`] | [`End::NotLeader`] | AMQP and gearman |
+//! | `Pinned` | [`End::NotLeader`] | [`End::NotLeader`] | AMQP, its management API, gearman |
 //! | `Handoff` | [`End::NotLeader`] | a call | the leader, while it has the connection of a resident session |
 //!
 //! The protocol chooses the mode. Before each command, [`Executor::locate_leader`] completes it.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Precedes that id in the worker of a lease. SHOW leaves both out.
+/// Precedes the connection's id in the worker of a lease. SHOW leaves both out.
 const CONNECTION_MARK: &str = "\0amqp#";
 /// About the memory that a session needs for each lease: the copy of its id and the delivery, without the id itself.
 const LEASE_BYTES: usize = 256;

@@ -206,6 +206,8 @@ pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
     // Only this shard can change users. The virtual host may have been in another.
     if let (Method::Delete, ["vhosts", name], 204) = (request.method, &segments[..], answer.status) {
         Box::pin(users::forget_vhost(ctx, name)).await?;
+        // Only now, or the permissions for a new virtual host with this name could be removed, too.
+        ctx.broker.await_closed_connections(name.as_bytes()).await;
     }
     if let (Method::Put, ["vhosts", name], 201) = (request.method, &segments[..], answer.status) {
         Box::pin(users::grant_to_creator(ctx, name)).await?;

@@ -205,7 +205,7 @@ impl Dispatcher<'_> {
     async fn run_transaction(&mut self, job: Job<'_>) -> Result<Ended, End> {
         let is_refused = |ended: &Ended| matches!(ended, Ended::Refused(error) if ErrorCode::of(error.reply().as_bytes()) == ErrorCode::Quota);
         let first = self.run_job(job).await?;
-        // A cache gets no loan.
+        // A cache gets no overdraft.
         let may_borrow = || {
             self.executor.server.process.users.quotas().evicting_bits() >> job.db.0 & 1 == 0
                 && job.commands.iter().any(|(resolved, _)| may_take(resolved.spec))

@@ -89,15 +89,16 @@ impl Dispatcher<'_> {
 
     /// Adds a command that is for one shard other than 0, and depends on nothing else.
     fn try_collect_for_shard(&mut self, resolved: &Resolved, args: &Args<'_>, kinds: Kinds) -> bool {
+        let fits = self.pipeline().commands.len() + args.within_bytes() <= PIPELINE_BYTES_MAX;
         let session = &self.executor.session;
-        let is_plain = self.executor.origin == Origin::Resp
+        let is_plain = fits
+            && self.executor.origin == Origin::Resp
             && session.transaction.is_none()
             && session.is_replied_to()
             && session.caching.is_none()
             && session.subscription_count == 0
             && !session.monitors
             && may_share_call(resolved.spec)
-            && args.within_bytes() <= PIPELINE_BYTES_MAX
             && !self.executor.server.clients.is_pausing()
             && !self.executor.watches_remotely();
         if !is_plain {
