@@ -7,9 +7,11 @@
 
 extern crate self as engine;
 
-#[path = "../../crates/engine/src/acl"]
+#[path = "../../crates/engine/src"]
 mod acl {
+    #[path = "catalog/amqp.rs"]
     mod amqp;
+    #[path = "formats/vhosts.rs"]
     mod vhosts;
 
     pub use amqp::{AmqpGrants, TopicGrant, VhostGrant};
