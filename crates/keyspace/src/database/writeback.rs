@@ -256,7 +256,7 @@ impl Writeback {
             DirtyState::Written => {}
             DirtyState::Stale => filed.set_dirty(hash_bytes(entry.key()), entry.key(), DirtyState::Stale),
             DirtyState::Absent | DirtyState::Held => {
-                filed.set_dirty(hash_bytes(entry.key()), entry.key(), DirtyState::Absent)
+                filed.set_dirty(hash_bytes(entry.key()), entry.key(), DirtyState::Absent);
             }
         });
         let mut totals = self.totals;
