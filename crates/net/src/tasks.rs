@@ -54,10 +54,14 @@ impl<T: Send + 'static> Results<T> for JoinSet<T> {
     }
 }
 
+/// Starts something that may wait for the disk, on a thread where no other client waits for it.
+pub fn spawn_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
+    tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> R + Send>)
+}
+
 /// Runs something that may wait for the disk, where no other client waits for it.
 pub async fn run_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> R {
-    // With the box, tokio's code for a task is compiled once for each `R`, not for each closure.
-    match tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> R + Send>).await {
+    match spawn_blocking(work).await {
         Ok(result) => result,
         // The runtime is shutting down, and is about to drop the caller, too.
         Err(error) if error.is_cancelled() => std::future::pending().await,

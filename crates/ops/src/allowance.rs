@@ -102,7 +102,7 @@ impl Reviewer {
                 self.review(&server);
                 self
             };
-            let Ok(reviewer) = tokio::task::spawn_blocking(review).await else { return };
+            let Ok(reviewer) = net::tasks::spawn_blocking(review).await else { return };
             self = reviewer;
         }
     }

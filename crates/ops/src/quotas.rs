@@ -165,18 +165,18 @@ pub async fn follow(server: Weak<Server>) {
         if server.process.users.quotas().count() == 0 {
             let former = std::mem::take(&mut *measured(&server).lock());
             if former.has_quotas {
-                tokio::task::spawn_blocking(move || keep_overdrafts(&server));
+                net::tasks::spawn_blocking(move || keep_overdrafts(&server));
             } else {
                 drop(server);
             }
         } else {
             let measured = Arc::clone(&server);
-            if tokio::task::spawn_blocking(move || measure(&measured)).await.is_err() {
+            if net::tasks::spawn_blocking(move || measure(&measured)).await.is_err() {
                 return;
             }
             // An eviction can wait for a script, which must not delay the next measurement.
             if server.shards().is_sharded() && eviction.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
-                eviction = Some(tokio::task::spawn_blocking(move || evict_in_spread_databases(&server)));
+                eviction = Some(net::tasks::spawn_blocking(move || evict_in_spread_databases(&server)));
             } else {
                 drop(server);
             }

@@ -58,7 +58,7 @@ impl Snapshot {
             snapshot.export = Some(snapshot.start_export()?);
             io::Result::Ok(snapshot)
         };
-        let mut snapshot = tokio::task::spawn_blocking(begin).await??;
+        let mut snapshot = net::tasks::spawn_blocking(begin).await??;
         while snapshot.export.as_mut().map(Child::try_wait).transpose()?.flatten().is_none() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -4,6 +4,7 @@ use crate::executor::Executor;
 use crate::protocol::Accepted;
 use crate::resp;
 use config::Port;
+use net::future::BoxFuture;
 use std::sync::Arc;
 
 impl Accepted {
@@ -20,13 +21,15 @@ impl Accepted {
     }
 
     /// Serves the connection with the protocol of its port.
-    pub async fn serve(self) {
+    #[inline(never)]
+    pub fn serve(self) -> BoxFuture<'static, ()> {
         if matches!(self.port, Port::Resp | Port::Tls) {
-            return resp::serve(self).await;
+            return Box::pin(resp::serve(self));
         }
-        // There is none once the server stops.
-        if let Some(protocol) = self.server.protocol_of(self.port) {
-            protocol.serve(self).await;
+        match self.server.protocol_of(self.port) {
+            Some(protocol) => protocol.serve(self),
+            // There is none once the server stops.
+            None => Box::pin(std::future::ready(())),
         }
     }
 }

@@ -20,7 +20,6 @@ mod watch;
 
 pub use crate::server::blobs::{blob_info, remote, volume};
 pub use blobs::{Md5, ReadError, Unnamed};
-pub use net::tasks::run_blocking;
 
 use self::download::BlobReader;
 use self::remote::FileLease;
@@ -32,6 +31,7 @@ use base::checksum::Crc64;
 use clients::failures::Failure;
 use config::SettingId;
 use env::ReadMode;
+use net::tasks::run_blocking;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;

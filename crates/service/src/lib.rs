@@ -50,6 +50,7 @@ pub mod users;
 
 pub use self::server::process::Process;
 pub use self::server::{Server, hooks, protocol, readiness, shards};
+pub use net::tasks;
 
 #[cfg(test)]
 commands::install_table_at_start!();

@@ -336,7 +336,7 @@ fn spawn_connection(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAdd
             // Before its handshake the client could not read the reason, and the others would not expect one.
             _ => return,
         };
-        tokio::spawn(async move { stream.write_all(refusal).await });
+        net::tasks::spawn(async move { stream.write_all(refusal).await });
         return;
     };
     server.statistics.count(Counter::Connections, 1);

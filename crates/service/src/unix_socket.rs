@@ -123,7 +123,7 @@ async fn accept(server: Arc<Server>, listener: UnixListener, path: PathBuf) {
 
 fn spawn_connection(server: &Arc<Server>, mut stream: UnixStream, address: &str) {
     let Some(client) = server.register_client(Port::Resp, None, (address, address), &stream) else {
-        tokio::spawn(async move { stream.write_all(TOO_MANY_CLIENTS).await });
+        net::tasks::spawn(async move { stream.write_all(TOO_MANY_CLIENTS).await });
         return;
     };
     server.statistics.count(Counter::Connections, 1);

@@ -52,8 +52,8 @@ impl Compat {
     pub fn start(server: &Arc<Server>) -> Result<Arc<Compat>, String> {
         let state = Arc::new(CompatState::default());
         hustdb::ha::begin(server, &state.hust)?;
-        tokio::spawn(hustdb::binlog::replay(Arc::clone(server), Arc::clone(&state.hust)));
-        tokio::spawn(kalavara::volume::register(Arc::clone(server)));
+        service::tasks::spawn(hustdb::binlog::replay(Arc::clone(server), Arc::clone(&state.hust)));
+        service::tasks::spawn(kalavara::volume::register(Arc::clone(server)));
         Ok(Arc::new(Compat { server: Arc::clone(server), state }))
     }
 }

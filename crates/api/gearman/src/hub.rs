@@ -251,5 +251,5 @@ fn watch(hub: Arc<Gearman>, mut executor: Executor, id: Vec<u8>) -> AbortHandle 
             _ => job.end(token, Kind::WorkFail, &[&handle]),
         }
     };
-    tokio::spawn(watching).abort_handle()
+    service::tasks::spawn(watching).abort_handle()
 }

@@ -69,7 +69,7 @@ struct Files {
 impl Files {
     fn new(mut reader: BlobReader) -> Files {
         let (sender, parts) = mpsc::channel(1);
-        tokio::spawn(async move {
+        service::tasks::spawn(async move {
             loop {
                 let part = reader.next().await.map_err(|error| io::Error::other(error.to_string()));
                 let is_last = !matches!(part, Ok(Some(_)));
@@ -262,7 +262,7 @@ pub async fn entries(api: &Api, files: &[Unnamed], needs_end: bool) -> S3Result<
     let reader = api.server.blob_io().read(pins, blob_files, 0..bytes).await.map_err(|error| read_error(&error))?;
     let files = Files::new(reader);
     let (sender, receiver) = mpsc::channel(16);
-    tokio::task::spawn_blocking(move || {
+    service::tasks::spawn_blocking(move || {
         if let Err(error) = unpack(files, needs_end, &sender) {
             _ = sender.blocking_send(Err(error));
         }

@@ -22,9 +22,9 @@ use s3s::dto::{
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::download::BlobReader;
-use service::blob_io::run_blocking;
 use service::blob_io::upload::{self, BlobWriter, Checksummer};
 use service::blob_io::{ReadError, Unnamed};
+use service::tasks::run_blocking;
 use std::ops::Range;
 
 async fn source_of<'s>(api: &Api, source: &'s CopySource) -> S3Result<Target<'s>> {

@@ -219,7 +219,7 @@ impl Listen {
             return Err(s3_error!(SlowDown, "at most {LISTENERS_MAX} clients can listen to events"));
         };
         let (sender, receiver) = mpsc::channel(1);
-        tokio::spawn(subscription.stream(listener, ping_seconds, sender));
+        service::tasks::spawn(subscription.stream(listener, ping_seconds, sender));
         let mut response = S3Response::new(send::from_channel(receiver));
         response.headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
         response.headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));

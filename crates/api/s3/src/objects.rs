@@ -30,8 +30,8 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::download::BlobReader;
 use service::blob_io::offer::{OFFER_LOST, Offer};
-use service::blob_io::run_blocking;
 use service::blob_io::{ReadError, Unnamed};
+use service::tasks::run_blocking;
 use std::time::{Duration, SystemTime};
 use wire::value::Value;
 

@@ -16,9 +16,9 @@ use hyper::body::Bytes;
 use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Error, S3Result, TrailingHeaders, s3_error};
 use service::blob_io::Unnamed;
-use service::blob_io::run_blocking;
 use service::blob_io::upload::{self, BlobWriter, Checksummer};
 use service::socket::CLIENT_MIN_RATE;
+use service::tasks::run_blocking;
 use std::io;
 use tokio::time::{Instant, timeout_at};
 

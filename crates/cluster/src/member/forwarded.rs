@@ -14,7 +14,6 @@ use service::socket::Socket;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
-use std::pin::pin;
 use std::sync::Arc;
 
 /// Checks that the node answers which has forwarded a client, if it has named itself.
@@ -61,7 +60,7 @@ pub(crate) async fn serve_client(
     let (clients, id) = (Arc::clone(&server.clients), client.id());
     let mut socket = Socket::new(stream, client);
     socket.read_ahead = forwarded.take_input().into();
-    let mut served = pin!(Accepted { server, port, socket, forwarded: Some(forwarded), is_replayed }.serve());
+    let mut served = Accepted { server, port, socket, forwarded: Some(forwarded), is_replayed }.serve();
     tokio::select! {
         biased;
         () = &mut served => {}

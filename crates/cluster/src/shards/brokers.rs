@@ -86,7 +86,7 @@ impl ShardManager {
         loop {
             if let Some(server) = self.leading_server(db) {
                 // On its own task, so that it is completed if the caller is dropped.
-                let answered = tokio::spawn(answer_here(server, db, topic, body.to_vec()));
+                let answered = net::tasks::spawn(answer_here(server, db, topic, body.to_vec()));
                 return answered.await.ok().flatten().ok_or(lost);
             }
             if let Some(node) = search.remote_leader()

@@ -264,7 +264,7 @@ impl Supervisor {
         self.shards.remove_replica(shard);
         let (coordinator, logged) = (Arc::clone(&self.coordinator), Arc::clone(&self.logged));
         let failed = Arc::clone(&self.failed);
-        tokio::task::spawn_blocking(move || {
+        net::tasks::spawn_blocking(move || {
             let done = match now_open.map(|replica| replica.close(false)) {
                 _ if is_deleted && is_superseded => offline::set_aside(&coordinator.data_dir, &dir, shard),
                 _ if is_deleted => {
@@ -346,7 +346,7 @@ impl Supervisor {
         for node in members.list().iter().map(|member| member.id.0).filter(|node| *node != report.node) {
             let send = || {
                 let reported = reports::send_to(Arc::clone(&self.shards), node, self.report.subscribe());
-                tokio::spawn(reported).abort_handle()
+                net::tasks::spawn(reported).abort_handle()
             };
             self.senders.entry(node).or_insert_with(send);
         }

@@ -94,7 +94,7 @@ pub fn start(server: &Arc<Server>) {
 /// Takes samples on a thread that may block, until the server is gone.
 async fn repeat(server: Weak<Server>, mut sample: impl FnMut(&Arc<Server>, &Monitor) + Send + 'static) {
     while let Some(server) = server.upgrade() {
-        let taken = tokio::task::spawn_blocking(move || {
+        let taken = net::tasks::spawn_blocking(move || {
             let begun = Instant::now();
             sample(&server, Monitor::of(&server));
             (sample, begun.elapsed())

@@ -74,7 +74,7 @@ impl Offer {
         self.end().await;
         if !self.sources.is_empty() {
             // Closing a removed file frees its space, which can take long.
-            tokio::task::spawn_blocking(move || drop(self.sources));
+            net::tasks::spawn_blocking(move || drop(self.sources));
         }
     }
 

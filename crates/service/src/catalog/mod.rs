@@ -512,7 +512,7 @@ fn has_changed(pending: &Edit) -> bool {
 pub(crate) async fn edit(server: &Arc<Server>, caller: &Caller, edit: &Edit) -> Result<Edited, CatalogError> {
     if matches!(edit, Edit::Saved(_)) {
         // The file is written, so the command succeeds even without a leader.
-        drop(tokio::time::timeout(RECORD_WAIT_MAX, tokio::spawn(commit_configuration(Arc::clone(server)))).await);
+        drop(tokio::time::timeout(RECORD_WAIT_MAX, net::tasks::spawn(commit_configuration(Arc::clone(server)))).await);
         return Ok(Edited::default());
     }
     let edited = async {

@@ -182,7 +182,7 @@ impl Executor {
             }
         }
         if self.has_pipelined() {
-            Box::pin(self.dispatcher(transport).run_pipeline(bytes_max)).await?;
+            self.run_pipelined_up_to(bytes_max, transport).await?;
         } else if !self.request.redo.entries.is_empty() {
             self.settle_request(transport).await?;
         }

@@ -165,7 +165,7 @@ async fn admit_replicated(server: &Server, may_grow: bool) -> Result<(), Error> 
     if may_grow {
         // A load can outrun the periodic check.
         let node = Arc::clone(node);
-        drop(tokio::task::spawn_blocking(move || node.spill_excess()).await); // It is canceled only when the server stops.
+        drop(net::tasks::spawn_blocking(move || node.spill_excess()).await); // It is canceled only when the server stops.
     }
     if node.throttles_loads() && node.has_stopped_spilling() {
         node.restart_spill_sweep();

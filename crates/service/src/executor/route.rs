@@ -118,7 +118,17 @@ impl Executor {
 
     /// Runs the collected commands, and appends their replies.
     pub(crate) fn run_pipelined<'f>(&'f mut self, transport: &'f mut dyn Transport) -> BoxFuture<'f, Result<(), End>> {
-        Box::pin(async move { self.dispatcher(transport).run_pipeline(usize::MAX).await })
+        self.run_pipelined_up_to(usize::MAX, transport)
+    }
+
+    /// As [`Executor::run_pipelined`]. Once the replies exceed `bytes_max`, the remaining commands for shard 0 are dropped.
+    #[inline(never)]
+    pub(super) fn run_pipelined_up_to<'f>(
+        &'f mut self,
+        bytes_max: usize,
+        transport: &'f mut dyn Transport,
+    ) -> BoxFuture<'f, Result<(), End>> {
+        Box::pin(async move { self.dispatcher(transport).run_pipeline(bytes_max).await })
     }
 
     /// Notes that the following commands are not in one pipeline with the earlier ones.

@@ -19,7 +19,7 @@ impl Executor {
     pub(super) async fn migrate(&mut self, request: Migration, transport: &mut dyn Transport) -> Result<(), End> {
         let client = Arc::clone(&self.client);
         let _waiting = client.transferring();
-        let task = tokio::spawn(migrate::run(Arc::clone(&self.server), self.session.db, request));
+        let task = net::tasks::spawn(migrate::run(Arc::clone(&self.server), self.session.db, request));
         let (result, written) = self.unless_killed(transport, task).await?.map_err(|_| End::Killed)?;
         self.session.written = self.session.written.max(written);
         self.session.revealed = self.session.revealed.max(written);
@@ -63,7 +63,7 @@ impl Executor {
                 let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
                 (&file).take(CHUNK_BYTES).read_to_end(&mut chunk).map(|_| (chunk, file))
             };
-            (self.out, file) = tokio::task::spawn_blocking(read).await.map_err(|_| End::Killed)??;
+            (self.out, file) = net::tasks::spawn_blocking(read).await.map_err(|_| End::Killed)??;
         }
         Ok(Some(End::Closed))
     }

@@ -471,7 +471,7 @@ impl Executor {
             Await::Keys(ref waiter) => self.wait_for_keys(waiter, (epoch, begun_ns), transport).await?,
             Await::Checkpoint => {
                 let nodes = server.shards().local_nodes(&server.node);
-                let saved = tokio::task::spawn_blocking(move || checkpoint_all(&nodes)).await;
+                let saved = net::tasks::spawn_blocking(move || checkpoint_all(&nodes)).await;
                 match saved {
                     Ok(Ok(())) => Reply::new(&mut self.out, self.session.protocol).ok(),
                     Ok(Err(error)) => self.reply_error(&format!("ERR {error}")),
@@ -487,7 +487,7 @@ impl Executor {
                         .write_backup(&server, &target, is_kept, &mut Reply::new(&mut out, protocol))
                         .map(|()| out)
                 };
-                match tokio::task::spawn_blocking(write).await {
+                match net::tasks::spawn_blocking(write).await {
                     Ok(Ok(reply)) => self.out.extend_from_slice(&reply),
                     Ok(Err(why)) => self.reply_error(&format!("ERR {why}")),
                     Err(_) => self.reply_error("ERR the backup was interrupted"),
@@ -569,7 +569,7 @@ impl Executor {
         let (server, copy) = (self.server.shared_main(), edit.clone());
         let caller =
             Caller { id: self.session.id, account: Arc::clone(&self.session.user), client: Arc::clone(&self.client) };
-        let edited = tokio::spawn(async move { crate::catalog::edit(&server, &caller, &copy).await });
+        let edited = net::tasks::spawn(async move { crate::catalog::edit(&server, &caller, &copy).await });
         match edited.await.map_err(|_| End::Killed)? {
             Ok(edited) => {
                 edited.write(edit, &mut Reply::new(&mut self.out, self.session.protocol));

@@ -90,9 +90,13 @@ pub fn write(host: &Server, asked: &[&[u8]], figures: &KeyspaceStats, is_secure:
 /// Writes `name:value` lines.
 macro_rules! fields {
     ($out:expr, $($name:literal: $value:expr,)*) => {
-        // Writing to a string cannot fail.
-        $(let _ = write!($out, concat!($name, ":{}\r\n"), $value);)*
+        $(write_field($out, $name, &$value);)*
     };
+}
+
+#[inline(never)]
+fn write_field(out: &mut String, name: &str, value: &dyn std::fmt::Display) {
+    let _ = write!(out, "{name}:{value}\r\n"); // Writing to a string cannot fail.
 }
 
 /// A byte count in Redis's form for people.

@@ -77,7 +77,7 @@ pub async fn load(broker: &Arc<Broker>, epoch: LeaderEpoch) -> Result<(), CallEr
 
 /// Runs `work` in a task that ends with the leader's epoch.
 pub fn spawn_in_epoch(broker: Arc<Broker>, epoch: LeaderEpoch, work: impl Future<Output = ()> + Send + 'static) {
-    tokio::spawn(async move {
+    service::tasks::spawn(async move {
         tokio::select! {
             biased;
             () = await_epoch_end(&broker.server, epoch) => {}

@@ -25,6 +25,7 @@ use crate::topology::version::RabbitmqVersion;
 use crate::topology::{ExchangeKind, Queue, Topology};
 use config::redact::UserData;
 use engine::acl::split_vhost;
+use service::executor::BoxFuture;
 use service::executor::{Executor, OrEnded};
 use service::socket::End;
 use std::collections::BTreeMap;
@@ -37,7 +38,12 @@ use wire::value::Value;
 impl Broker {
     /// Loads the topology of the shard's databases, once in each leader epoch, and forgets those that have left. Returns false
     /// if that fails.
-    pub async fn load(self: &Arc<Self>) -> bool {
+    #[inline(never)]
+    pub fn load(self: &Arc<Self>) -> BoxFuture<'_, bool> {
+        Box::pin(self.load_once())
+    }
+
+    async fn load_once(self: &Arc<Self>) -> bool {
         let mut loaded = self.loaded.lock().await;
         let epoch = self.server.leader_epoch();
         let (dbs, had) = (self.server.whole_databases(), self.registry.read().dbs());
@@ -70,7 +76,7 @@ impl Broker {
             grace::watch_absences(self, epoch);
         }
         if !self.has_timer_task.swap(true, Ordering::Relaxed) {
-            tokio::spawn(run_timers(Arc::clone(self)));
+            service::tasks::spawn(run_timers(Arc::clone(self)));
         }
         true
     }

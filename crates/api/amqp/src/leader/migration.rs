@@ -32,7 +32,7 @@ pub async fn start(broker: &Arc<Broker>, epoch: LeaderEpoch) {
         return;
     }
     let broker = Arc::clone(broker);
-    tokio::spawn(async move {
+    service::tasks::spawn(async move {
         while broker.server.leader_epoch() == epoch && !broker.server.must_forward() {
             if !broker.server.has_amqp_storage() {
                 tokio::time::sleep(POLL).await;

@@ -112,7 +112,7 @@ pub fn handle(endpoint: Endpoint, ctx: &mut HustContext<'_>) {
             let evicted = store.evict(bytes_max);
             drop(store);
             if let Some(evicted) = evicted {
-                tokio::task::spawn_blocking(move || drop(evicted));
+                service::tasks::spawn_blocking(move || drop(evicted));
             }
             handled
         }

@@ -245,7 +245,7 @@ fn put_page(ctx: &mut HustContext<'_>, items: &Items, total: usize) {
 
 /// Runs `work` on a thread that may wait for the disk.
 async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> Result<T, Failed> {
-    let done = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
+    let done = service::tasks::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
     done.map_err(|error| {
         tracing::warn!(%error, "cannot use the temporary file of a hustdb export");
         Failed::Status(500)

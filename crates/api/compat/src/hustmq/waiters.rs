@@ -62,7 +62,7 @@ impl WaitQueues {
             waiters.push_back(waiting);
         } else {
             queues.insert(queue.to_vec(), VecDeque::from([waiting]));
-            tokio::spawn(serve(Arc::clone(server), Arc::clone(shared), queue.to_vec()));
+            service::tasks::spawn(serve(Arc::clone(server), Arc::clone(shared), queue.to_vec()));
         }
         Some(turn)
     }

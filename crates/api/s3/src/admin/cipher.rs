@@ -62,7 +62,7 @@ impl Channel {
     async fn open(secret: &str, salt: &[u8], algorithm: u8, nonce: &[u8]) -> Option<Channel> {
         let _one_at_a_time = DERIVATIONS.acquire().await.ok()?;
         let (secret, salt) = (secret.as_bytes().to_vec(), salt.to_vec());
-        let key = tokio::task::spawn_blocking(move || derive_key(&secret, &salt, algorithm)).await.ok()??;
+        let key = service::tasks::spawn_blocking(move || derive_key(&secret, &salt, algorithm)).await.ok()??;
         Some(Channel { key, nonce: nonce.try_into().ok()? })
     }
 

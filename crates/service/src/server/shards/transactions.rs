@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use keyspace::shard::key_set::KeySet;
 use keyspace::shard::locks::{Mode, Ticket};
 use keyspace::{CATALOG_PARTITION, Share};
+use net::tasks::spawn_blocking;
 use node::cluster::LeaderEpoch;
 use node::manifest::Features;
 use parking_lot::Mutex;
@@ -23,7 +24,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 /// The wait for a lock, while one has been held for longer than any election takes.

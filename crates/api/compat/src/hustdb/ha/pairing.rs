@@ -129,9 +129,9 @@ impl Pairing {
                 hint: AtomicUsize::new(0),
             });
             if pair.place.is_some() {
-                tasks.push(tokio::spawn(deliver(Arc::clone(&pair), pending_writes)).abort_handle());
-                tasks.push(tokio::spawn(leader::remove_sent_records_task(Arc::clone(&pair))).abort_handle());
-                tasks.push(tokio::spawn(resync::monitor_peer(Arc::clone(&pair))).abort_handle());
+                tasks.push(service::tasks::spawn(deliver(Arc::clone(&pair), pending_writes)).abort_handle());
+                tasks.push(service::tasks::spawn(leader::remove_sent_records_task(Arc::clone(&pair))).abort_handle());
+                tasks.push(service::tasks::spawn(resync::monitor_peer(Arc::clone(&pair))).abort_handle());
             }
             pairs.push(pair);
         }
