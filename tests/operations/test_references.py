@@ -160,7 +160,8 @@ def test_the_instructions_install_this_version():
 
 def test_the_page_on_upgrades_has_a_section_for_every_earlier_version():
     _, *earlier = dict.fromkeys(re.findall(r"(?m)^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text()))
-    assert re.findall(r"(?m)^### From (\S+)$", (ROOT / "docs/upgrading.md").read_text()) == earlier
+    assert re.findall(r"(?m)^### From (\S+)$", (ROOT / "docs/upgrading.md").read_text())[0] == earlier[0]
+    assert re.findall(r"(?m)^## From (\S+)$", (ROOT / "docs/earlier-releases.md").read_text()) == earlier[1:]
 
 
 def test_the_page_of_formats_has_the_numbers_of_checkpoint_entries():
