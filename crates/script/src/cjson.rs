@@ -3,16 +3,25 @@
 //! It behaves like lua-cjson 2.1, which Redis has. Settings belong to the Lua state, not to the script, except those of
 //! a module that a script has made with `cjson.new`. Null is a value of its own. A table is an array if its keys are
 //! positive integers and few are missing.
+//!
+//! A Lua error can jump over any function here, so none owns memory while it uses the stack (`stack.rs`).
 
-use crate::engine::Shared;
+use crate::codec::{self, Arguments, Library, Row};
 use crate::limits::{Budget, DEPTH_MAX};
-use crate::native::{Given, Native, Params, Problem, function, one};
+use crate::native::Problem;
 use crate::number::{format_general, parse_prefix};
-use mlua::{LightUserData, Lua, MultiValue, Result as LuaResult, Table, Value};
-use std::cell::RefCell;
-use std::rc::Rc;
+use crate::stack::{Done, Item, Stack};
+use std::ffi::c_int;
 
-pub(crate) const FUNCTIONS: &[Native] = &[
+#[expect(unsafe_code, reason = "a Lua error can jump over these functions")]
+// SAFETY: the functions own only an error while they return it, and text that they append to the buffer at once. They
+// enter each table through `Stack::nested`.
+pub(crate) static LIBRARY: Library<Settings> = unsafe { Library::new(CONSTANTS, FUNCTIONS) };
+
+const CONSTANTS: &[(&str, Item<'_>)] =
+    &[("null", Item::Null), ("_NAME", Item::String(b"cjson")), ("_VERSION", Item::String(b"2.1.0"))];
+
+const FUNCTIONS: &[Row<Settings>] = &[
     ("decode", decode),
     ("decode_invalid_numbers", decode_invalid_numbers),
     ("decode_max_depth", decode_max_depth),
@@ -25,14 +34,17 @@ pub(crate) const FUNCTIONS: &[Native] = &[
     ("new", new),
 ];
 
+type Call<'c> = codec::Call<'c, Settings>;
+
 /// Settings that scripts can change.
+#[derive(Clone, Copy)]
 pub(crate) struct Settings {
     sparse_converts: bool,
     sparse_ratio: i64,
     sparse_safe: i64,
-    encode_depth_max: usize,
-    decode_depth_max: usize,
-    precision: usize,
+    encode_depth_max: i64,
+    decode_depth_max: i64,
+    precision: i64,
     encode_invalid: Invalid,
     decode_invalid: bool,
     keeps_buffer: bool,
@@ -62,176 +74,185 @@ impl Default for Settings {
     }
 }
 
-pub(crate) fn constants(lua: &Lua) -> LuaResult<Table> {
-    let constants = lua.create_table()?;
-    constants.raw_set("null", Value::LightUserData(NULL))?;
-    constants.raw_set("_NAME", "cjson")?;
-    constants.raw_set("_VERSION", "2.1.0")?;
-    Ok(constants)
-}
-
 /// Makes a module with settings of its own.
-fn new(lua: &Lua, _: &Shared, _: &Params) -> Given {
-    let shared = Rc::clone(&lua.app_data_ref::<Rc<Shared>>().expect("a state has its shared part"));
-    let (module, settings) = (constants(lua)?, Rc::new(RefCell::new(Settings::default())));
-    for (name, native) in FUNCTIONS {
-        let settings = Rc::clone(&settings);
-        // No function of this module calls another one.
-        let with_own = move |lua: &Lua, shared: &Shared, params: &Params| {
-            shared.cjson.swap(&settings);
-            let given = native(lua, shared, params);
-            shared.cjson.swap(&settings);
-            given
-        };
-        module.raw_set(*name, function(lua, &shared, name, with_own)?)?;
-    }
-    Ok(one(Value::Table(module)))
-}
-
-const NULL: LightUserData = LightUserData(std::ptr::null_mut());
-
-fn flag(params: &Params, index: usize, set: &mut bool) -> Result<(), Problem> {
-    match params.get(index) {
-        None | Some(Value::Nil) => {}
-        Some(Value::Boolean(value)) => *set = *value,
-        Some(Value::String(word)) if word.as_bytes() == *b"on" => *set = true,
-        Some(Value::String(word)) if word.as_bytes() == *b"off" => *set = false,
-        Some(_) => return Err(params.bad(index, "invalid option")),
-    }
+#[expect(clippy::unnecessary_wraps, reason = "all functions of a library have one type")]
+fn new(stack: &mut Stack, call: &mut Call<'_>) -> Done {
+    call.push_module(stack, &LIBRARY);
     Ok(())
 }
 
-fn bounded(params: &Params, index: usize, low: i64, high: i64, set: &mut i64) -> Result<(), Problem> {
-    if params.get(index).is_some_and(|value| !value.is_nil()) {
-        *set = params.within(index, low, high)?;
+/// Changes a setting if the argument is given, and pushes the setting.
+fn flag(stack: &Stack, arguments: Arguments<'_>, index: c_int, set: &mut bool) -> Done {
+    match arguments.given(stack, index) {
+        None => {}
+        Some(Item::Boolean(value)) => *set = value,
+        Some(Item::String(b"on")) => *set = true,
+        Some(Item::String(b"off")) => *set = false,
+        Some(_) => return Err(arguments.bad(index, "invalid option")),
     }
+    stack.push(Item::Boolean(*set));
+    Ok(())
+}
+
+/// As [`flag`], for an integer from `low` to `high`.
+fn bounded(stack: &Stack, arguments: Arguments<'_>, index: c_int, low: i64, high: i64, set: &mut i64) -> Done {
+    let value = arguments.integer(stack, index)?.unwrap_or(*set);
+    if !(low..=high).contains(&value) {
+        return Err(arguments.bad(index, &format!("expected integer between {low} and {high}")));
+    }
+    *set = value;
+    stack.push(Item::Number(value as f64));
     Ok(())
 }
 
 const INT_MAX: i64 = i32::MAX as i64;
 
-fn depth(params: &Params, set: &mut usize) -> Given {
-    let mut depth = *set as i64;
-    bounded(params, 1, 1, INT_MAX, &mut depth)?;
-    *set = depth as usize;
-    Ok(one(Value::Number(depth as f64)))
+fn encode_max_depth(stack: &mut Stack, call: &mut Call<'_>) -> Done {
+    bounded(stack, call.arguments, 1, 1, INT_MAX, &mut call.settings.encode_depth_max)
 }
 
-fn encode_max_depth(_: &Lua, shared: &Shared, params: &Params) -> Given {
-    depth(params, &mut shared.cjson.borrow_mut().encode_depth_max)
+fn decode_max_depth(stack: &mut Stack, call: &mut Call<'_>) -> Done {
+    bounded(stack, call.arguments, 1, 1, INT_MAX, &mut call.settings.decode_depth_max)
 }
 
-fn decode_max_depth(_: &Lua, shared: &Shared, params: &Params) -> Given {
-    depth(params, &mut shared.cjson.borrow_mut().decode_depth_max)
+fn encode_number_precision(stack: &mut Stack, call: &mut Call<'_>) -> Done {
+    bounded(stack, call.arguments, 1, 1, 14, &mut call.settings.precision)
 }
 
-fn encode_number_precision(_: &Lua, shared: &Shared, params: &Params) -> Given {
-    let settings = &mut shared.cjson.borrow_mut();
-    let mut precision = settings.precision as i64;
-    bounded(params, 1, 1, 14, &mut precision)?;
-    settings.precision = precision as usize;
-    Ok(one(Value::Number(precision as f64)))
+fn encode_keep_buffer(stack: &mut Stack, call: &mut Call<'_>) -> Done {
+    flag(stack, call.arguments, 1, &mut call.settings.keeps_buffer)
 }
 
-fn encode_keep_buffer(_: &Lua, shared: &Shared, params: &Params) -> Given {
-    let settings = &mut shared.cjson.borrow_mut();
-    flag(params, 1, &mut settings.keeps_buffer)?;
-    Ok(one(Value::Boolean(settings.keeps_buffer)))
+fn decode_invalid_numbers(stack: &mut Stack, call: &mut Call<'_>) -> Done {
+    flag(stack, call.arguments, 1, &mut call.settings.decode_invalid)
 }
 
-fn decode_invalid_numbers(_: &Lua, shared: &Shared, params: &Params) -> Given {
-    let settings = &mut shared.cjson.borrow_mut();
-    flag(params, 1, &mut settings.decode_invalid)?;
-    Ok(one(Value::Boolean(settings.decode_invalid)))
-}
-
-fn encode_invalid_numbers(lua: &Lua, shared: &Shared, params: &Params) -> Given {
-    let settings = &mut shared.cjson.borrow_mut();
-    if let Some(Value::String(word)) = params.get(1)
-        && word.as_bytes() == *b"null"
-    {
-        settings.encode_invalid = Invalid::Null;
-    } else {
-        let mut written = settings.encode_invalid == Invalid::Written;
-        let is_given = params.get(1).is_some_and(|value| !value.is_nil());
-        flag(params, 1, &mut written)?;
-        if is_given {
-            settings.encode_invalid = if written { Invalid::Written } else { Invalid::Refused };
-        }
+fn encode_invalid_numbers(stack: &mut Stack, call: &mut Call<'_>) -> Done {
+    let invalid = &mut call.settings.encode_invalid;
+    if matches!((call.arguments.given(stack, 1), *invalid), (Some(Item::String(b"null")), _) | (None, Invalid::Null)) {
+        *invalid = Invalid::Null;
+        stack.push(Item::String(b"null"));
+        return Ok(());
     }
-    Ok(one(match settings.encode_invalid {
-        Invalid::Refused => Value::Boolean(false),
-        Invalid::Written => Value::Boolean(true),
-        Invalid::Null => Value::String(lua.create_string("null")?),
-    }))
+    let mut is_written = *invalid == Invalid::Written;
+    flag(stack, call.arguments, 1, &mut is_written)?;
+    *invalid = if is_written { Invalid::Written } else { Invalid::Refused };
+    Ok(())
 }
 
-fn encode_sparse_array(_: &Lua, shared: &Shared, params: &Params) -> Given {
-    let settings = &mut *shared.cjson.borrow_mut();
-    flag(params, 1, &mut settings.sparse_converts)?;
-    bounded(params, 2, 0, INT_MAX, &mut settings.sparse_ratio)?;
-    bounded(params, 3, 0, INT_MAX, &mut settings.sparse_safe)?;
-    Ok(MultiValue::from_iter([
-        Value::Boolean(settings.sparse_converts),
-        Value::Number(settings.sparse_ratio as f64),
-        Value::Number(settings.sparse_safe as f64),
-    ]))
+fn encode_sparse_array(stack: &mut Stack, call: &mut Call<'_>) -> Done {
+    flag(stack, call.arguments, 1, &mut call.settings.sparse_converts)?;
+    bounded(stack, call.arguments, 2, 0, INT_MAX, &mut call.settings.sparse_ratio)?;
+    bounded(stack, call.arguments, 3, 0, INT_MAX, &mut call.settings.sparse_safe)
 }
 
-fn encode(lua: &Lua, shared: &Shared, params: &Params) -> Given {
-    if params.count() != 1 {
-        return Err(params.bad(1, "expected 1 argument"));
+fn encode(stack: &mut Stack, call: &mut Call<'_>) -> Done {
+    if call.arguments.count != 1 {
+        return Err(call.arguments.bad(1, "expected 1 argument"));
     }
-    let mut out = Vec::new();
-    let value = params.get(1).unwrap_or(&Value::Nil);
-    put(&mut out, &mut Budget::new(lua), &shared.cjson.borrow(), value, 0)?;
-    Ok(one(Value::String(lua.create_string(out)?)))
+    Writer { out: call.buffer, budget: stack.budget(), settings: call.settings }.value(stack, 0)?;
+    stack.push(Item::String(call.buffer));
+    Ok(())
 }
 
 fn cannot(what: &str, why: &str) -> Problem {
     Problem::Text(format!("Cannot serialise {what}: {why}"))
 }
 
-fn put(
-    out: &mut Vec<u8>,
-    budget: &mut Budget,
-    settings: &Settings,
-    value: &Value,
-    depth: usize,
-) -> Result<(), Problem> {
-    budget.spend_on(value)?;
-    match value {
-        Value::Nil | Value::LightUserData(NULL) => out.extend_from_slice(b"null"),
-        Value::Boolean(value) => out.extend_from_slice(if *value { b"true" } else { b"false" }),
-        Value::Integer(number) => put_number(out, settings, *number as f64)?,
-        Value::Number(number) => put_number(out, settings, *number)?,
-        Value::String(text) => put_string(out, &text.as_bytes()),
-        Value::Table(table) => put_table(out, budget, settings, table, depth + 1)?,
-        other => return Err(cannot(other.type_name(), "type not supported")),
-    }
-    Ok(())
+struct Writer<'w> {
+    out: &'w mut Vec<u8>,
+    budget: Budget,
+    settings: &'w Settings,
 }
 
-fn put_number(out: &mut Vec<u8>, settings: &Settings, number: f64) -> Result<(), Problem> {
-    if !number.is_finite() {
-        match settings.encode_invalid {
-            Invalid::Refused => return Err(cannot("number", "must not be NaN or Infinity")),
-            Invalid::Null => {
-                out.extend_from_slice(b"null");
-                return Ok(());
-            }
-            Invalid::Written => {}
+impl Writer<'_> {
+    /// Writes the value on top of the stack.
+    fn value(&mut self, stack: &mut Stack, depth: usize) -> Done {
+        let item = stack.item(-1);
+        self.budget.spend(item.string_bytes())?;
+        match item {
+            Item::Nil | Item::Null => self.out.extend_from_slice(b"null"),
+            Item::Boolean(value) => self.out.extend_from_slice(if value { b"true" } else { b"false" }),
+            Item::Number(number) => self.number(number)?,
+            Item::String(text) => put_string(self.out, text),
+            Item::Table => stack.nested(1, |stack| self.table(stack, depth + 1))?,
+            Item::Other(name) => return Err(cannot(name, "type not supported")),
         }
+        Ok(())
     }
-    out.extend_from_slice(format_general(number, settings.precision).as_bytes());
-    Ok(())
+
+    fn number(&mut self, number: f64) -> Done {
+        let precision = self.settings.precision as u32;
+        // An integer with no more digits than the precision is written in full, except negative zero.
+        if let Some(integer) = Item::Number(number).integer()
+            && integer.unsigned_abs().checked_ilog10().map_or(number.is_sign_positive(), |log| log < precision)
+        {
+            self.out.extend_from_slice(&base::number::format_i64(integer));
+            return Ok(());
+        }
+        match self.settings.encode_invalid {
+            Invalid::Refused if !number.is_finite() => return Err(cannot("number", "must not be NaN or Infinity")),
+            Invalid::Null if !number.is_finite() => self.out.extend_from_slice(b"null"),
+            _ => self.out.extend_from_slice(format_general(number, precision as usize).as_bytes()),
+        }
+        Ok(())
+    }
+
+    fn table(&mut self, stack: &mut Stack, depth: usize) -> Done {
+        if depth > (self.settings.encode_depth_max as usize).min(DEPTH_MAX) {
+            return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
+        }
+        if let Some(count) = array_count(stack, self.settings)? {
+            self.out.push(b'[');
+            for index in 1..=count {
+                if index > 1 {
+                    self.out.push(b',');
+                }
+                stack.push_element(index);
+                self.value(stack, depth)?;
+                stack.pop(1);
+            }
+            self.out.push(b']');
+            return Ok(());
+        }
+        self.out.push(b'{');
+        let mut is_first = true;
+        stack.push(Item::Nil);
+        while stack.next_pair() {
+            if !std::mem::take(&mut is_first) {
+                self.out.push(b',');
+            }
+            self.key(stack.item(-2))?;
+            self.out.push(b':');
+            self.value(stack, depth)?;
+            stack.pop(1);
+        }
+        self.out.push(b'}');
+        Ok(())
+    }
+
+    fn key(&mut self, key: Item<'_>) -> Done {
+        self.budget.spend(key.string_bytes())?;
+        match key {
+            Item::String(text) => put_string(self.out, text),
+            Item::Number(number) => {
+                self.out.push(b'"');
+                self.number(number)?;
+                self.out.push(b'"');
+            }
+            other => return Err(cannot(other.type_name(), "table key must be a number or string")),
+        }
+        Ok(())
+    }
 }
 
 fn put_string(out: &mut Vec<u8>, text: &[u8]) {
     out.reserve(text.len() + 2);
     out.push(b'"');
-    for byte in text {
-        match byte {
+    let mut rest = text;
+    while let Some(plain) = rest.iter().position(|byte| matches!(byte, 0..0x20 | b'"' | b'\\' | b'/' | 0x7F)) {
+        out.extend_from_slice(&rest[..plain]);
+        match rest[plain] {
             b'"' => out.extend_from_slice(b"\\\""),
             b'\\' => out.extend_from_slice(b"\\\\"),
             b'/' => out.extend_from_slice(b"\\/"),
@@ -240,68 +261,24 @@ fn put_string(out: &mut Vec<u8>, text: &[u8]) {
             b'\n' => out.extend_from_slice(b"\\n"),
             0x0C => out.extend_from_slice(b"\\f"),
             b'\r' => out.extend_from_slice(b"\\r"),
-            0..0x20 | 0x7F => out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
-            _ => out.push(*byte),
+            byte => out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
         }
+        rest = &rest[plain + 1..];
     }
+    out.extend_from_slice(rest);
     out.push(b'"');
 }
 
-fn put_table(
-    out: &mut Vec<u8>,
-    budget: &mut Budget,
-    settings: &Settings,
-    table: &Table,
-    depth: usize,
-) -> Result<(), Problem> {
-    if depth > settings.encode_depth_max.min(DEPTH_MAX) {
-        return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
-    }
-    if let Some(count) = array_count(settings, table)? {
-        out.push(b'[');
-        for index in 1..=count {
-            if index > 1 {
-                out.push(b',');
-            }
-            put(out, budget, settings, &table.raw_get(index)?, depth)?;
-        }
-        out.push(b']');
-        return Ok(());
-    }
-    out.push(b'{');
-    let mut is_first = true;
-    for pair in table.pairs::<Value, Value>() {
-        let (key, value) = pair?;
-        if !std::mem::take(&mut is_first) {
-            out.push(b',');
-        }
-        budget.spend_on(&key)?;
-        match &key {
-            Value::String(text) => put_string(out, &text.as_bytes()),
-            Value::Integer(number) => {
-                out.push(b'"');
-                put_number(out, settings, *number as f64)?;
-                out.push(b'"');
-            }
-            Value::Number(number) => {
-                out.push(b'"');
-                put_number(out, settings, *number)?;
-                out.push(b'"');
-            }
-            other => return Err(cannot(other.type_name(), "table key must be a number or string")),
-        }
-        out.push(b':');
-        put(out, budget, settings, &value, depth)?;
-    }
-    out.push(b'}');
-    Ok(())
-}
-
-/// The length of a table that is an array; `None` if it is an object.
-fn array_count(settings: &Settings, table: &Table) -> Result<Option<i64>, Problem> {
+/// The length of the table on top of the stack if it is an array; `None` if it is an object.
+fn array_count(stack: &mut Stack, settings: &Settings) -> Result<Option<i64>, Problem> {
     let (mut highest, mut count) = (0, 0);
-    for pair in table.pairs::<Value, Value>() {
-        let Value::Integer(key @ 1..) = pair?.0 else { return Ok(None) };
+    stack.push(Item::Nil);
+    while stack.next_pair() {
+        stack.pop(1);
+        let Some(key @ 1..) = stack.item(-1).integer() else {
+            stack.pop(1);
+            return Ok(None);
+        };
         highest = highest.max(key);
         count += 1;
     }
@@ -313,24 +290,24 @@ fn array_count(settings: &Settings, table: &Table) -> Result<Option<i64>, Proble
     Ok((highest > 0 && !is_sparse).then_some(highest))
 }
 
-fn decode(lua: &Lua, shared: &Shared, params: &Params) -> Given {
-    if params.count() != 1 {
-        return Err(params.bad(1, "expected 1 argument"));
+fn decode(stack: &mut Stack, call: &mut Call<'_>) -> Done {
+    if call.arguments.count != 1 {
+        return Err(call.arguments.bad(1, "expected 1 argument"));
     }
-    let text = params.string(lua, 1)?;
-    let text = text.as_bytes();
+    let text = call.arguments.string(stack, 1, call.buffer)?;
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
         return Err("JSON parser does not support UTF-16 or UTF-32".into());
     }
-    let mut parser = Parser { lua, settings: &shared.cjson.borrow(), text: &text, at: 0, depth: 0 };
+    let mut parser = Parser { settings: call.settings, text, unescaped: call.buffer, at: 0, depth: 0 };
     let (token, start) = parser.token()?;
-    let value = parser.value(token, start)?;
+    parser.value(stack, token, start)?;
     match parser.token()? {
-        (Token::End, _) => Ok(one(value)),
-        (token, at) => Err(expected("the end", &token, at)),
+        (Token::End, _) => Ok(()),
+        (token, at) => Err(expected("the end", token, at)),
     }
 }
 
+#[derive(Clone, Copy)]
 enum Token {
     Open,
     Close,
@@ -342,11 +319,20 @@ enum Token {
     Null,
     Boolean(bool),
     Number(f64),
-    Text(Vec<u8>),
+    Text(Text),
+}
+
+/// Where the bytes of a string are.
+#[derive(Clone, Copy)]
+enum Text {
+    /// It has no escapes, and is this range of the input.
+    Plain { start: usize, end: usize },
+    /// It is in [`Parser::unescaped`].
+    Unescaped,
 }
 
 impl Token {
-    fn name(&self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Token::Open => "T_OBJ_BEGIN",
             Token::Close => "T_OBJ_END",
@@ -363,7 +349,7 @@ impl Token {
     }
 }
 
-fn expected(what: &str, found: &Token, at: usize) -> Problem {
+fn expected(what: &str, found: Token, at: usize) -> Problem {
     Problem::Text(format!("Expected {what} but found {} at character {}", found.name(), at + 1))
 }
 
@@ -372,9 +358,10 @@ fn invalid(what: &str, at: usize) -> Problem {
 }
 
 struct Parser<'p> {
-    lua: &'p Lua,
     settings: &'p Settings,
     text: &'p [u8],
+    /// The last string that was read, if it had escapes.
+    unescaped: &'p mut Vec<u8>,
     at: usize,
     depth: usize,
 }
@@ -395,7 +382,7 @@ impl Parser<'_> {
             b']' => Token::CloseArray,
             b':' => Token::Colon,
             b',' => Token::Comma,
-            b'"' => Token::Text(self.string(start)?),
+            b'"' => Token::Text(self.string()?),
             b'-' | b'+' | b'0'..=b'9' | b'.' => self.number(start)?,
             _ => self.word(start)?,
         };
@@ -426,24 +413,28 @@ impl Parser<'_> {
         Ok(Token::Number(number))
     }
 
-    fn string(&mut self, start: usize) -> Result<Vec<u8>, Problem> {
-        let mut out = Vec::new();
+    fn string(&mut self) -> Result<Text, Problem> {
+        let start = self.at;
+        self.unescaped.clear();
         loop {
-            let rest = &self.text[self.at..];
-            let plain = rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\')).count();
-            out.extend_from_slice(&rest[..plain]);
-            self.at += plain;
-            let escaped = match self.text.get(self.at) {
-                None => return Err(invalid("unexpected end of string", start.max(self.at))),
-                Some(b'"') => {
-                    self.at += 1;
-                    return Ok(out);
-                }
-                Some(_) => self.text.get(self.at + 1),
+            let (from, rest) = (self.at, &self.text[self.at..]);
+            let Some(plain) = rest.iter().position(|byte| matches!(byte, b'"' | b'\\')) else {
+                return Err(invalid("unexpected end of string", self.text.len()));
             };
+            self.at += plain;
+            let is_end = rest[plain] == b'"';
+            if is_end && from == start {
+                self.at += 1;
+                return Ok(Text::Plain { start, end: start + plain });
+            }
+            self.unescaped.extend_from_slice(&rest[..plain]);
+            if is_end {
+                self.at += 1;
+                return Ok(Text::Unescaped);
+            }
             let at = self.at;
             self.at += 2;
-            out.push(match escaped {
+            let byte = match self.text.get(at + 1) {
                 Some(byte @ (b'"' | b'\\' | b'/')) => *byte,
                 Some(b'b') => 0x08,
                 Some(b'f') => 0x0C,
@@ -452,11 +443,12 @@ impl Parser<'_> {
                 Some(b't') => b'\t',
                 Some(b'u') => {
                     let letter = self.unicode(at)?;
-                    out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+                    self.unescaped.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
                     continue;
                 }
                 _ => return Err(invalid("invalid escape code", at)),
-            });
+            };
+            self.unescaped.push(byte);
         }
     }
 
@@ -483,71 +475,82 @@ impl Parser<'_> {
 
     fn descend(&mut self) -> Result<(), Problem> {
         self.depth += 1;
-        if self.depth > self.settings.decode_depth_max.min(DEPTH_MAX) {
+        if self.depth > (self.settings.decode_depth_max as usize).min(DEPTH_MAX) {
             let (depth, at) = (self.depth, self.at);
             return Err(format!("Found too many nested data structures ({depth}) at character {at}").into());
         }
         Ok(())
     }
 
-    fn value(&mut self, token: Token, start: usize) -> Result<Value, Problem> {
+    /// Pushes the value that begins with `token`.
+    fn value(&mut self, stack: &mut Stack, token: Token, start: usize) -> Done {
         match token {
-            Token::Text(text) => Ok(Value::String(self.lua.create_string(text)?)),
-            Token::Number(number) => Ok(Value::Number(number)),
-            Token::Boolean(value) => Ok(Value::Boolean(value)),
-            Token::Null => Ok(Value::LightUserData(NULL)),
-            Token::Open => self.object(),
-            Token::OpenArray => self.array(),
-            other => Err(expected("value", &other, start)),
+            Token::Text(text) => self.push_text(stack, text),
+            Token::Number(number) => stack.push(Item::Number(number)),
+            Token::Boolean(value) => stack.push(Item::Boolean(value)),
+            Token::Null => stack.push(Item::Null),
+            Token::Open => stack.nested(0, |stack| self.object(stack))?,
+            Token::OpenArray => stack.nested(0, |stack| self.array(stack))?,
+            other => return Err(expected("value", other, start)),
         }
+        Ok(())
     }
 
-    fn object(&mut self) -> Result<Value, Problem> {
+    /// Pushes the last string that was read.
+    fn push_text(&self, stack: &Stack, text: Text) {
+        stack.push(Item::String(match text {
+            Text::Plain { start, end } => &self.text[start..end],
+            Text::Unescaped => self.unescaped,
+        }));
+    }
+
+    fn object(&mut self, stack: &mut Stack) -> Done {
         self.descend()?;
-        let object = self.lua.create_table()?;
+        stack.push(Item::Table);
         let mut next = self.token()?;
         if matches!(next.0, Token::Close) {
             self.depth -= 1;
-            return Ok(Value::Table(object));
+            return Ok(());
         }
         loop {
-            let Token::Text(key) = next.0 else { return Err(expected("object key string", &next.0, next.1)) };
+            let Token::Text(key) = next.0 else { return Err(expected("object key string", next.0, next.1)) };
+            self.push_text(stack, key);
             let (colon, at) = self.token()?;
             if !matches!(colon, Token::Colon) {
-                return Err(expected("colon", &colon, at));
+                return Err(expected("colon", colon, at));
             }
             let (token, at) = self.token()?;
-            let value = self.value(token, at)?;
-            object.raw_set(self.lua.create_string(key)?, value)?;
+            self.value(stack, token, at)?;
+            stack.set_pair();
             match self.token()? {
                 (Token::Close, _) => break,
                 (Token::Comma, _) => next = self.token()?,
-                (other, at) => return Err(expected("comma or object end", &other, at)),
+                (other, at) => return Err(expected("comma or object end", other, at)),
             }
         }
         self.depth -= 1;
-        Ok(Value::Table(object))
+        Ok(())
     }
 
-    fn array(&mut self) -> Result<Value, Problem> {
+    fn array(&mut self, stack: &mut Stack) -> Done {
         self.descend()?;
-        let array = self.lua.create_table()?;
+        stack.push(Item::Table);
         let (mut token, mut at) = self.token()?;
         if matches!(token, Token::CloseArray) {
             self.depth -= 1;
-            return Ok(Value::Table(array));
+            return Ok(());
         }
         for index in 1.. {
-            let value = self.value(token, at)?;
-            array.raw_set(index, value)?;
+            self.value(stack, token, at)?;
+            stack.set_element(index);
             match self.token()? {
                 (Token::CloseArray, _) => break,
                 (Token::Comma, _) => (token, at) = self.token()?,
-                (other, at) => return Err(expected("comma or array end", &other, at)),
+                (other, at) => return Err(expected("comma or array end", other, at)),
             }
         }
         self.depth -= 1;
-        Ok(Value::Table(array))
+        Ok(())
     }
 }
 
@@ -559,22 +562,13 @@ fn is_invalid_number(text: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::{Engine, Kind, Options};
 
+    /// Decodes and encodes `text`. Returns the result, or the error.
     fn round_trip(text: &str) -> String {
-        let lua = Lua::new();
-        let settings = Settings::default();
-        let mut parser = Parser { lua: &lua, settings: &settings, text: text.as_bytes(), at: 0, depth: 0 };
-        let parsed = parser.token().and_then(|(token, start)| parser.value(token, start));
-        let encoded = parsed.and_then(|value| {
-            let mut out = Vec::new();
-            put(&mut out, &mut Budget::new(&lua), &settings, &value, 0).map(|()| out)
-        });
-        match encoded {
-            Ok(out) => String::from_utf8(out).expect("text"),
-            Err(Problem::Text(text)) => text,
-            Err(Problem::Lua(error)) => error.to_string(),
-        }
+        let engine = Engine::new(&Options { kind: Kind::Script, insecure: false, version: "7.2.4", seed: 1 });
+        let code = "local ok, value = pcall(cjson.decode, ...) return ok and cjson.encode(value) or value";
+        crate::limits::with_stack(|| engine.lua().load(code).call(text)).expect("errors are caught")
     }
 
     #[test]

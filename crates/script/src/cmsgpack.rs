@@ -2,13 +2,27 @@
 //!
 //! It behaves like lua-cmsgpack 0.4, which Redis has. A number without a fraction is an integer. A table whose keys are
 //! 1, 2, … n is an array. Anything nested deeper than 16 tables becomes nil.
+//!
+//! A Lua error can jump over any function here, so none owns memory while it uses the stack (`stack.rs`).
 
-use crate::engine::Shared;
+use crate::codec::{Call, Library, RESULT_SLOT_COUNT, Row};
 use crate::limits::Budget;
-use crate::native::{Given, Native, Params, Problem, one};
-use mlua::{Lua, MultiValue, Result as LuaResult, Table, Value};
+use crate::native::Problem;
+use crate::stack::{Done, Item, Stack};
+use mlua::Error;
+use std::ffi::c_int;
 
-pub(crate) const FUNCTIONS: &[Native] =
+#[expect(unsafe_code, reason = "a Lua error can jump over these functions")]
+// SAFETY: the functions own only an error, and only while they return it. They enter each table through `Stack::nested`.
+pub(crate) const LIBRARY: Library<()> = unsafe { Library::new(CONSTANTS, FUNCTIONS) };
+
+const CONSTANTS: &[(&str, Item<'_>)] = &[
+    ("_NAME", Item::String(b"cmsgpack")),
+    ("_VERSION", Item::String(b"lua-cmsgpack 0.4.0")),
+    ("_DESCRIPTION", Item::String(b"MessagePack C implementation for Lua")),
+];
+
+const FUNCTIONS: &[Row<()>] =
     &[("pack", pack), ("unpack", unpack), ("unpack_limit", unpack_limit), ("unpack_one", unpack_one)];
 
 /// Deepest nesting of tables when writing.
@@ -16,35 +30,34 @@ const DEPTH_MAX: usize = 16;
 /// Deepest nesting of tables when reading.
 const UNPACK_DEPTH_MAX: usize = 512;
 
-pub(crate) fn constants(lua: &Lua) -> LuaResult<Table> {
-    let constants = lua.create_table()?;
-    constants.raw_set("_NAME", "cmsgpack")?;
-    constants.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
-    constants.raw_set("_DESCRIPTION", "MessagePack C implementation for Lua")?;
-    Ok(constants)
-}
-
-fn pack(lua: &Lua, _: &Shared, params: &Params) -> Given {
-    if params.count() == 0 {
+fn pack(stack: &mut Stack, call: &mut Call<'_, ()>) -> Done {
+    if call.arguments.count == 0 {
         return Err("bad argument #0 to 'pack' (MessagePack pack needs input.)".into());
     }
-    let (mut out, mut budget) = (Vec::new(), Budget::new(lua));
-    for value in params.values() {
-        put(&mut out, &mut budget, value, 0)?;
+    let mut budget = stack.budget();
+    for index in 1..=call.arguments.count {
+        stack.push_copy(index);
+        put(stack, call.buffer, &mut budget, 0)?;
     }
-    Ok(one(Value::String(lua.create_string(out)?)))
+    if !stack.reserve(RESULT_SLOT_COUNT) {
+        return Err(Error::StackError.into());
+    }
+    stack.push(Item::String(call.buffer));
+    Ok(())
 }
 
-fn put(out: &mut Vec<u8>, budget: &mut Budget, value: &Value, depth: usize) -> Result<(), Problem> {
-    budget.spend_on(value)?;
-    match value {
-        Value::String(text) => put_bytes(out, &text.as_bytes()),
-        Value::Boolean(value) => out.push(if *value { 0xC3 } else { 0xC2 }),
-        Value::Integer(number) => put_integer(out, *number),
-        Value::Number(number) => put_number(out, *number),
-        Value::Table(table) if depth < DEPTH_MAX => put_table(out, budget, table, depth + 1)?,
+/// Writes the value on top of the stack, and pops it.
+fn put(stack: &mut Stack, out: &mut Vec<u8>, budget: &mut Budget, depth: usize) -> Done {
+    let item = stack.item(-1);
+    budget.spend(item.string_bytes())?;
+    match item {
+        Item::String(text) => put_bytes(out, text),
+        Item::Boolean(value) => out.push(if value { 0xC3 } else { 0xC2 }),
+        Item::Number(number) => put_number(out, number),
+        Item::Table if depth < DEPTH_MAX => stack.nested(1, |stack| put_table(stack, out, budget, depth + 1))?,
         _ => out.push(0xC0),
     }
+    stack.pop(1);
     Ok(())
 }
 
@@ -80,9 +93,8 @@ fn put_integer(out: &mut Vec<u8>, number: i64) {
 }
 
 fn put_number(out: &mut Vec<u8>, number: f64) {
-    const LIMIT: f64 = 9_223_372_036_854_775_808.0;
-    if number.fract() == 0.0 && (-LIMIT..LIMIT).contains(&number) {
-        put_integer(out, number as i64);
+    if let Some(integer) = Item::Number(number).integer() {
+        put_integer(out, integer);
     } else if f64::from(number as f32) == number {
         put_wide(out, 0xCA, &(number as f32).to_be_bytes());
     } else {
@@ -98,11 +110,14 @@ fn put_count(out: &mut Vec<u8>, count: usize, short: u8, long: u8) {
     }
 }
 
-fn put_table(out: &mut Vec<u8>, budget: &mut Budget, table: &Table, depth: usize) -> Result<(), Problem> {
+/// Writes the table on top of the stack.
+fn put_table(stack: &mut Stack, out: &mut Vec<u8>, budget: &mut Budget, depth: usize) -> Done {
     let (mut count, mut highest, mut is_array) = (0, 0, true);
-    for pair in table.pairs::<Value, Value>() {
-        match pair?.0 {
-            Value::Integer(key @ 1..) => highest = highest.max(key),
+    stack.push(Item::Nil);
+    while stack.next_pair() {
+        stack.pop(1);
+        match stack.item(-1).integer() {
+            Some(key @ 1..) => highest = highest.max(key),
             _ => is_array = false,
         }
         count += 1;
@@ -110,15 +125,17 @@ fn put_table(out: &mut Vec<u8>, budget: &mut Budget, table: &Table, depth: usize
     if is_array && highest == count as i64 {
         put_count(out, count, 0x90, 0xDC);
         for index in 1..=highest {
-            put(out, budget, &table.raw_get(index)?, depth)?;
+            stack.push_element(index);
+            put(stack, out, budget, depth)?;
         }
         return Ok(());
     }
     put_count(out, count, 0x80, 0xDE);
-    for pair in table.pairs::<Value, Value>() {
-        let (key, value) = pair?;
-        put(out, budget, &key, depth)?;
-        put(out, budget, &value, depth)?;
+    stack.push(Item::Nil);
+    while stack.next_pair() {
+        stack.push_copy(-2);
+        put(stack, out, budget, depth)?;
+        put(stack, out, budget, depth)?;
     }
     Ok(())
 }
@@ -130,12 +147,14 @@ struct Source<'s> {
 }
 
 impl<'s> Source<'s> {
+    #[inline(always)]
     fn take(&mut self, count: usize) -> Result<&'s [u8], Problem> {
         let taken = self.bytes[self.at..].get(..count).ok_or("Missing bytes in input.")?;
         self.at += count;
         Ok(taken)
     }
 
+    #[inline(always)]
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Problem> {
         Ok(self.take(N)?.try_into().expect("as many as asked for"))
     }
@@ -144,18 +163,18 @@ impl<'s> Source<'s> {
         Ok(self.take(bytes as usize)?.iter().fold(0, |count, byte| count << 8 | usize::from(*byte)))
     }
 
-    fn value(&mut self, lua: &Lua, depth: usize) -> Result<Value, Problem> {
+    /// Reads a value, and pushes it.
+    fn value(&mut self, stack: &mut Stack, depth: usize) -> Done {
         if depth > UNPACK_DEPTH_MAX {
             return Err("Bad data format in input.".into());
         }
         let [tag] = self.array()?;
-        let number = |number: f64| Ok(Value::Number(number));
-        let text = |bytes: &[u8]| Ok(Value::String(lua.create_string(bytes)?));
-        match tag {
+        let number = Item::Number;
+        let item = match tag {
             0..0x80 => number(f64::from(tag)),
             0xE0.. => number(f64::from(tag as i8)),
-            0xC0 => Ok(Value::Nil),
-            0xC2 | 0xC3 => Ok(Value::Boolean(tag == 0xC3)),
+            0xC0 => Item::Nil,
+            0xC2 | 0xC3 => Item::Boolean(tag == 0xC3),
             0xCA => number(f64::from(f32::from_be_bytes(self.array()?))),
             0xCB => number(f64::from_be_bytes(self.array()?)),
             0xCC => number(f64::from(u8::from_be_bytes(self.array()?))),
@@ -166,53 +185,61 @@ impl<'s> Source<'s> {
             0xD1 => number(f64::from(i16::from_be_bytes(self.array()?))),
             0xD2 => number(f64::from(i32::from_be_bytes(self.array()?))),
             0xD3 => number(i64::from_be_bytes(self.array()?) as f64),
-            0xA0..0xC0 => text(self.take(usize::from(tag & 31))?),
+            0xA0..0xC0 => Item::String(self.take(usize::from(tag & 31))?),
             0xC4..=0xC6 | 0xD9..=0xDB => {
                 let width = if tag < 0xD9 { tag - 0xC4 } else { tag - 0xD9 };
                 let count = self.count(1 << width)?;
-                text(self.take(count)?)
+                Item::String(self.take(count)?)
             }
-            0x90..0xA0 => self.list(lua, usize::from(tag & 15), depth),
+            0x90..0xA0 => return self.list(stack, usize::from(tag & 15), depth),
             0xDC | 0xDD => {
                 let count = self.count(2 << (tag - 0xDC))?;
-                self.list(lua, count, depth)
+                return self.list(stack, count, depth);
             }
-            0x80..0x90 => self.map(lua, usize::from(tag & 15), depth),
+            0x80..0x90 => return self.map(stack, usize::from(tag & 15), depth),
             0xDE | 0xDF => {
                 let count = self.count(2 << (tag - 0xDE))?;
-                self.map(lua, count, depth)
+                return self.map(stack, count, depth);
             }
-            _ => Err("Bad data format in input.".into()),
-        }
+            _ => return Err("Bad data format in input.".into()),
+        };
+        stack.push(item);
+        Ok(())
     }
 
-    fn list(&mut self, lua: &Lua, count: usize, depth: usize) -> Result<Value, Problem> {
-        let list = lua.create_table()?;
-        for index in 1..=count {
-            list.raw_set(index, self.value(lua, depth + 1)?)?;
-        }
-        Ok(Value::Table(list))
+    fn list(&mut self, stack: &mut Stack, count: usize, depth: usize) -> Done {
+        stack.nested(0, |stack| {
+            stack.push(Item::Table);
+            for index in 1..=count {
+                self.value(stack, depth + 1)?;
+                // Each element takes a byte of the input, which is smaller than the heap.
+                stack.set_element(index as c_int);
+            }
+            Ok(())
+        })
     }
 
-    fn map(&mut self, lua: &Lua, count: usize, depth: usize) -> Result<Value, Problem> {
-        let map = lua.create_table()?;
-        for _ in 0..count {
-            let key = self.value(lua, depth + 1)?;
-            let value = self.value(lua, depth + 1)?;
-            if key.is_nil() || matches!(key, Value::Number(number) if number.is_nan()) {
-                return Err("Bad data format in input.".into());
+    fn map(&mut self, stack: &mut Stack, count: usize, depth: usize) -> Done {
+        stack.nested(0, |stack| {
+            stack.push(Item::Table);
+            for _ in 0..count {
+                self.value(stack, depth + 1)?;
+                self.value(stack, depth + 1)?;
+                let key = stack.item(-2);
+                if matches!(key, Item::Nil) || matches!(key, Item::Number(number) if number.is_nan()) {
+                    return Err("Bad data format in input.".into());
+                }
+                stack.set_pair();
             }
-            map.raw_set(key, value)?;
-        }
-        Ok(Value::Table(map))
+            Ok(())
+        })
     }
 }
 
 /// Reads up to `limit` values from `offset` on, or all if `limit` is 0. If a part was requested, the first result is
 /// the offset behind it, or -1 at the end.
-fn unpack_part(lua: &Lua, params: &Params, limit: i64, offset: i64, is_part: bool) -> Given {
-    let text = params.string(lua, 1)?;
-    let text = text.as_bytes();
+fn unpack_part(stack: &mut Stack, call: &mut Call<'_, ()>, limit: i64, offset: i64, is_part: bool) -> Done {
+    let text = call.arguments.string(stack, 1, call.buffer)?;
     if offset < 0 || limit < 0 {
         let problem = format!("Invalid request to unpack with offset of {offset} and limit of {}.", text.len());
         return Err(problem.into());
@@ -220,27 +247,38 @@ fn unpack_part(lua: &Lua, params: &Params, limit: i64, offset: i64, is_part: boo
     if offset as usize > text.len() {
         return Err(format!("Start offset {offset} greater than input length {}.", text.len()).into());
     }
-    let mut source = Source { bytes: &text, at: offset as usize };
-    let mut values = MultiValue::new();
-    while source.at < text.len() && (limit == 0 || (values.len() as i64) < limit) {
-        values.push_back(source.value(lua, 0)?);
+    let mut source = Source { bytes: text, at: offset as usize };
+    let (mut count, mut has_room): (c_int, _) = (0, true);
+    while source.at < text.len() && (limit == 0 || i64::from(count) < limit) {
+        // Values that do not fit are still read, because an error in the input takes precedence.
+        has_room = has_room && stack.reserve(RESULT_SLOT_COUNT);
+        if !has_room && count > 0 {
+            stack.pop(1);
+        }
+        source.value(stack, 0)?;
+        count += 1;
+    }
+    if !has_room || (is_part && !stack.reserve(RESULT_SLOT_COUNT)) {
+        return Err(Error::StackError.into());
     }
     if is_part {
-        let next = if source.at == text.len() { -1.0 } else { source.at as f64 };
-        values.push_front(Value::Number(next));
+        stack.push(Item::Number(if source.at == text.len() { -1.0 } else { source.at as f64 }));
+        stack.insert(call.arguments.count + 1);
     }
-    Ok(values)
+    Ok(())
 }
 
-fn unpack(lua: &Lua, _: &Shared, params: &Params) -> Given {
-    unpack_part(lua, params, 0, 0, false)
+fn unpack(stack: &mut Stack, call: &mut Call<'_, ()>) -> Done {
+    unpack_part(stack, call, 0, 0, false)
 }
 
-fn unpack_one(lua: &Lua, _: &Shared, params: &Params) -> Given {
-    unpack_part(lua, params, 1, params.number_or(2, 0.0)? as i64, true)
+fn unpack_one(stack: &mut Stack, call: &mut Call<'_, ()>) -> Done {
+    let offset = call.arguments.integer(stack, 2)?.unwrap_or(0);
+    unpack_part(stack, call, 1, offset, true)
 }
 
-fn unpack_limit(lua: &Lua, _: &Shared, params: &Params) -> Given {
-    let limit = params.number(2)? as i64;
-    unpack_part(lua, params, limit, params.number_or(3, 0.0)? as i64, true)
+fn unpack_limit(stack: &mut Stack, call: &mut Call<'_, ()>) -> Done {
+    let limit = call.arguments.number(stack, 2)? as i64;
+    let offset = call.arguments.integer(stack, 3)?.unwrap_or(0);
+    unpack_part(stack, call, limit, offset, true)
 }

@@ -18,7 +18,7 @@ use crate::sha1::Digest;
 use crate::shebang::script_header;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, Result as LuaResult, StdLib, Table, Value, VmState};
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, OnceCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use wire::args::Args;
@@ -163,7 +163,6 @@ pub(crate) struct Shared {
     /// The protocol version of replies to the script, which the script can choose.
     pub(crate) protocol: Cell<Protocol>,
     pub(crate) seed: Cell<u64>,
-    pub(crate) cjson: RefCell<crate::cjson::Settings>,
     /// Whether a debugger's hook raised the last error. The handler of such an error must not be interrupted.
     pub(crate) is_raised: Cell<bool>,
     /// Whether a native function is running. Only a finalizer can call another one meanwhile.
@@ -263,7 +262,6 @@ impl Engine {
             replies: Cell::default(),
             protocol: Cell::new(Protocol::Resp2),
             seed: Cell::new(options.seed),
-            cjson: RefCell::default(),
             is_raised: Cell::new(false),
             is_in_native: Cell::new(false),
             has_lacked_memory: Cell::new(false),
@@ -297,6 +295,11 @@ impl Engine {
             runs: 0,
             libraries: HashMap::new(),
         })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn lua(&self) -> &Lua {
+        &self.lua
     }
 
     /// Memory of the state in bytes.

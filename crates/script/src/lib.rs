@@ -20,6 +20,7 @@ mod bytecode;
 mod calls;
 mod cjson;
 mod cmsgpack;
+mod codec;
 mod convert;
 mod debugger;
 mod engine;
@@ -31,6 +32,7 @@ mod number;
 mod raw;
 mod sha1;
 mod shebang;
+mod stack;
 mod structs;
 
 pub use calls::{CallSite, Operand};

@@ -38,13 +38,16 @@ pub(crate) struct Budget {
 impl Budget {
     /// A budget that suffices for any value of this state that contains no table and no string twice.
     pub fn new(lua: &Lua) -> Budget {
-        Budget {
-            value_count: lua.used_memory() / ELEMENT_BYTES_MIN + REPEATED_COUNT_MAX,
-            string_bytes: string_bytes_max(),
-        }
+        Budget::for_heap(lua.used_memory())
+    }
+
+    /// As [`Budget::new`], for a state of this size.
+    pub fn for_heap(heap_bytes: usize) -> Budget {
+        Budget { value_count: heap_bytes / ELEMENT_BYTES_MIN + REPEATED_COUNT_MAX, string_bytes: string_bytes_max() }
     }
 
     /// Counts one value, whose string has so many bytes.
+    #[inline]
     pub fn spend(&mut self, string_bytes: usize) -> mlua::Result<()> {
         let left = self.value_count.checked_sub(1).zip(self.string_bytes.checked_sub(string_bytes));
         (self.value_count, self.string_bytes) = left.ok_or_else(|| mlua::Error::runtime(TOO_LARGE))?;

@@ -2,10 +2,12 @@
 //!
 //! A native function returns either its results or an error text. The text is raised as a Lua error with the script's
 //! line in front.
+//!
+//! Deliberately not here: `cjson` and `cmsgpack`, which go past mlua (`codec.rs`).
 
 use crate::engine::{Options, Shared};
 use crate::limits::Budget;
-use crate::{bit, cjson, cmsgpack, structs};
+use crate::{bit, cjson, cmsgpack, codec, structs};
 use mlua::{Error, Function, Lua, LuaString, MultiValue, Result as LuaResult, Table, Value};
 use std::rc::Rc;
 use wire::args::Ranges;
@@ -55,12 +57,8 @@ impl Params {
         self.values.get(index - 1)
     }
 
-    pub fn values(&self) -> impl ExactSizeIterator<Item = &Value> {
-        self.values.iter()
-    }
-
     pub fn bad(&self, index: usize, why: &str) -> Problem {
-        Problem::Text(format!("bad argument #{index} to '{}' ({why})", self.name))
+        bad_argument(self.name, index, why)
     }
 
     fn mismatch(&self, index: usize, expected: &str) -> Problem {
@@ -89,15 +87,17 @@ impl Params {
             Some(_) => self.number(index),
         }
     }
+}
 
-    /// A number from `low` to `high`, without its fraction.
-    pub fn within(&self, index: usize, low: i64, high: i64) -> Result<i64, Problem> {
-        let value = self.number(index)? as i64;
-        if (low..=high).contains(&value) {
-            return Ok(value);
-        }
-        Err(self.bad(index, &format!("expected integer between {low} and {high}")))
-    }
+/// The error for a wrong argument of the function `name`.
+pub(crate) fn bad_argument(name: &str, index: usize, why: &str) -> Problem {
+    Problem::Text(format!("bad argument #{index} to '{name}' ({why})"))
+}
+
+/// The error for a call of `name` while another native function runs. Their stacks would add up, and they would share
+/// the settings of cjson.
+pub(crate) fn in_finalizer(name: &str) -> Problem {
+    Problem::Text(format!("'{name}' cannot be called from this finalizer"))
 }
 
 fn type_name(value: &Value) -> &'static str {
@@ -113,13 +113,15 @@ pub(crate) fn number_of(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
         Value::Number(number) => Some(*number),
-        Value::String(text) => {
-            let text = text.as_bytes();
-            let trimmed = text.trim_ascii();
-            crate::number::parse_prefix(trimmed).filter(|(_, bytes)| *bytes == trimmed.len()).map(|(number, _)| number)
-        }
+        Value::String(text) => number_of_text(&text.as_bytes()),
         _ => None,
     }
+}
+
+/// The number that a string contains, apart from white space.
+pub(crate) fn number_of_text(text: &[u8]) -> Option<f64> {
+    let trimmed = text.trim_ascii();
+    crate::number::parse_prefix(trimmed).filter(|(_, bytes)| *bytes == trimmed.len()).map(|(number, _)| number)
 }
 
 /// The bytes of a string, or of what `tostring` makes of a number; a name for what has no text.
@@ -151,25 +153,20 @@ pub(crate) fn text_of(error: &Error) -> String {
 /// A native function by its Lua name.
 pub(crate) type Native = (&'static str, fn(&Lua, &Shared, &Params) -> Given);
 
-fn put_all(lua: &Lua, shared: &Rc<Shared>, natives: &[Native], table: Table) -> LuaResult<Table> {
-    for (name, native) in natives {
-        table.raw_set(*name, function(lua, shared, name, *native)?)?;
+fn put_all(lua: &Lua, shared: &Rc<Shared>, natives: &[Native]) -> LuaResult<Table> {
+    let table = lua.create_table()?;
+    for row in natives {
+        table.raw_set(row.0, function(lua, shared, *row)?)?;
     }
     Ok(table)
 }
 
 /// A native function as scripts call it.
-pub(crate) fn function(
-    lua: &Lua,
-    shared: &Rc<Shared>,
-    name: &'static str,
-    native: impl Fn(&Lua, &Shared, &Params) -> Given + 'static,
-) -> LuaResult<Function> {
+fn function(lua: &Lua, shared: &Rc<Shared>, (name, native): Native) -> LuaResult<Function> {
     let shared = Rc::clone(shared);
-    // Nested native functions would add up their stacks, and share the settings of cjson.
     let alone = move |lua: &Lua, params: &Params| {
         if shared.is_in_native.replace(true) {
-            return Err(format!("'{name}' cannot be called from this finalizer").into());
+            return Err(in_finalizer(name));
         }
         let given = native(lua, &shared, params);
         shared.is_in_native.set(false);
@@ -195,15 +192,12 @@ pub(crate) fn one(value: Value) -> MultiValue {
 
 /// What `sandbox.lua` takes.
 pub(crate) fn functions(lua: &Lua, shared: &Rc<Shared>, options: &Options) -> LuaResult<Table> {
-    let native = put_all(lua, shared, &[("random", random), ("randomseed", randomseed)], lua.create_table()?)?;
-    for (name, functions, constants) in [
-        ("bit", bit::FUNCTIONS, lua.create_table()?),
-        ("struct", structs::FUNCTIONS, lua.create_table()?),
-        ("cjson", cjson::FUNCTIONS, cjson::constants(lua)?),
-        ("cmsgpack", cmsgpack::FUNCTIONS, cmsgpack::constants(lua)?),
-    ] {
-        native.raw_set(name, put_all(lua, shared, functions, constants)?)?;
-    }
+    let native = put_all(lua, shared, &[("random", random), ("randomseed", randomseed)])?;
+    native.raw_set("bit", put_all(lua, shared, bit::FUNCTIONS)?)?;
+    native.raw_set("struct", put_all(lua, shared, structs::FUNCTIONS)?)?;
+    codec::install(lua)?;
+    native.raw_set("cjson", cjson::LIBRARY.module(lua, shared)?)?;
+    native.raw_set("cmsgpack", cmsgpack::LIBRARY.module(lua, shared)?)?;
     let sha1hex = |lua: &Lua, text: LuaString| lua.create_string(crate::sha1_hex(&text.as_bytes()));
     native.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
     native.raw_set("describe", lua.create_function(|_, value: Value| Ok(format!("ERR {}", text_of_value(&value))))?)?;

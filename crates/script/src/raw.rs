@@ -137,6 +137,16 @@ pub(crate) unsafe fn push(state: *mut lua_State, bytes: &[u8]) {
     unsafe { ffi::lua_pushlstring_(state, bytes.as_ptr().cast(), bytes.len()) }
 }
 
+/// The string at `index`.
+pub(crate) unsafe fn text_at<'s>(state: *mut lua_State, index: c_int) -> &'s [u8] {
+    let mut bytes = 0;
+    // SAFETY: a string does not move while it is on the stack, and the caller leaves it there.
+    unsafe {
+        let start = ffi::lua_tolstring(state, index, &raw mut bytes);
+        std::slice::from_raw_parts(start.cast(), bytes)
+    }
+}
+
 unsafe fn push_list<'p>(state: *mut lua_State, params: impl Iterator<Item = &'p [u8]>, count: usize) {
     // SAFETY: two slots of the stack; every C function has twenty.
     unsafe {

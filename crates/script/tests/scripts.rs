@@ -385,6 +385,101 @@ fn libraries_do_what_redis_has_them_do() {
     assert_eq!(bench.server.logged, [(3, "a 1 b".to_owned())]);
 }
 
+/// Lua functions that make a random value, and that compare two values.
+const RANDOM_VALUES: &str = "
+    local function text()
+        local bytes = {}
+        for at = 1, math.random(0, math.random(8) == 1 and 300 or 12) do bytes[at] = math.random(0, 255) end
+        return string.char(unpack(bytes))
+    end
+    local function value(number, key, depth)
+        local kind = math.random(depth < 4 and 5 or 3)
+        if kind == 1 then return math.random(2) == 1 end
+        if kind == 2 then return number() end
+        if kind == 3 then return text() end
+        local made = {}
+        for at = 1, math.random(0, depth == 0 and 20 or 4) do
+            made[kind == 4 and at or key()] = value(number, key, depth + 1)
+        end
+        return made
+    end
+    local function same(a, b)
+        if type(a) ~= 'table' or type(b) ~= 'table' then return a == b end
+        for key in pairs(a) do if not same(a[key], b[key]) then return false end end
+        for key in pairs(b) do if a[key] == nil then return false end end
+        return true
+    end";
+
+#[test]
+fn random_values_survive_a_round_trip() {
+    // JSON keeps 14 digits of a number, and has only strings as keys.
+    let json = "local function number() return tonumber(math.random(-1e6, 1e6) .. 'e' .. math.random(-12, 12)) end
+        local key, encode, decode = text, cjson.encode, cjson.decode";
+    let message_pack =
+        "local function number() return math.random(-999, 999) * 2 ^ math.random(-10, 60) / math.random(3) end
+        local function key() return math.random(2) == 1 and text() or number() end
+        local encode, decode = cmsgpack.pack, cmsgpack.unpack";
+    let check = "for seed = 1, 1000 do
+            math.randomseed(seed)
+            local original = value(number, key, 0)
+            local encoded = encode(original)
+            if not same(original, decode(encoded)) then return 'differs with seed ' .. seed end
+            if type(original) == 'table' and #encoded > 1 and pcall(decode, encoded:sub(1, math.random(#encoded - 1))) then
+                return 'a prefix is accepted with seed ' .. seed
+            end
+        end
+        return 'same'";
+    for codec in [json, message_pack] {
+        assert_eq!(eval(&format!("{RANDOM_VALUES}\n{codec}\n{check}")), "$4 same", "{codec}");
+    }
+}
+
+/// A C function has 8,000 slots on Lua's stack, and each object takes two.
+#[test]
+fn the_slots_of_the_stack_limit_results_but_not_depth() {
+    let json = "cjson.decode_max_depth(4000) cjson.encode_max_depth(4000)
+        local text = ('{\"a\":'):rep(4000) .. '1' .. ('}'):rep(4000)
+        return cjson.encode(cjson.decode(text)) == text";
+    assert_eq!(eval(json), ":1");
+    let unpack = |count: usize, end: &str| eval(&format!("return #{{cmsgpack.unpack(('\\1'):rep({count}) .. {end})}}"));
+    let deep = r"('\129\1'):rep(500) .. '\1'";
+    assert_eq!(unpack(7996, deep), ":7997");
+    assert!(unpack(7997, deep).starts_with("-ERR out of Lua stack"));
+    assert!(unpack(9000, r"'\145'").contains("Missing bytes in input."));
+    // Lua limits only the slots that a C function adds, and not its arguments.
+    let with_arguments = |function: &str, count: usize| {
+        eval(&format!(
+            "local function grow(...)
+                local count = select('#', ...)
+                if count < {count} - 100 then return grow({hundred} ...) end
+                if count < {count} then return grow(1, ...) end
+                return #{function}(...)
+            end
+            return grow({{{{1}}}})",
+            hundred = "1, ".repeat(100)
+        ))
+    };
+    assert_eq!(with_arguments("cmsgpack.pack", 7997), ":7999");
+    for count in [7998, 9999, 10_001, 12_000] {
+        assert!(with_arguments("cmsgpack.pack", count).starts_with("-ERR out of Lua stack"), "{count}");
+        assert!(with_arguments("cjson.encode", count).contains("expected 1 argument"), "{count}");
+    }
+}
+
+#[test]
+fn a_finalizer_can_fail_or_call_a_codec_during_a_conversion() {
+    let during_decode = |finalizer: &str| {
+        let engine = Engine::new(&Options { kind: Kind::Script, insecure: true, version: "7.2.4", seed: 1 });
+        Bench { engine, ..Bench::new() }.eval(&format!(
+            "local text = '[' .. ('{{}},'):rep(1e5) .. '1]'
+            collectgarbage() getmetatable(newproxy(true)).__gc = function() {finalizer} end
+            return {{select(2, pcall(cjson.decode, text)), cjson.encode(1)}}"
+        ))
+    };
+    assert_eq!(during_decode("error('gone', 0)"), "*2 $8 ERR gone $1 1");
+    assert!(during_decode("cmsgpack.pack(1)").ends_with("'pack' cannot be called from this finalizer $1 1"));
+}
+
 #[test]
 fn a_stopped_script_stops_whatever_it_catches() {
     for body in [

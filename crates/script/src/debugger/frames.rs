@@ -18,7 +18,7 @@ use super::spelling::put_quoted;
 use super::{At, Frames, Raised, SPELLED_BYTES_MAX};
 use crate::engine::{Shared, Stop, TICK_INSTRUCTIONS};
 use crate::number::format_general;
-use crate::raw::{EndOnPanic, push, push_call};
+use crate::raw::{EndOnPanic, push, push_call, text_at};
 use mlua::ffi::{self, lua_Debug, lua_State};
 use mlua::{Function, Lua, Result as LuaResult};
 use std::ffi::{CStr, c_char, c_int};
@@ -346,16 +346,6 @@ unsafe fn put_table(state: *mut lua_State, index: c_int, depth: u32, budget: &mu
         out.extend(value);
     }
     out.push(b'}');
-}
-
-/// The string at `index`.
-unsafe fn text_at<'s>(state: *mut lua_State, index: c_int) -> &'s [u8] {
-    let mut bytes = 0;
-    // SAFETY: a string does not move while it is on the stack, and the caller leaves it there.
-    unsafe {
-        let start = ffi::lua_tolstring(state, index, &raw mut bytes);
-        std::slice::from_raw_parts(start.cast(), bytes)
-    }
 }
 
 unsafe fn name_of<'s>(name: *const c_char) -> Option<&'s [u8]> {
