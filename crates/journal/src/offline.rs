@@ -1,8 +1,9 @@
 //! Reading records of a journal that is not open: while it is replayed, and for tools that inspect a data directory.
 //!
-//! Do not use this for an open journal: it sees only bytes that are in files already.
+//! It sees only bytes that are in files already, so it may miss the latest records of an open journal.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use env::{Disk, ReadMode};
@@ -51,7 +52,21 @@ impl Offline {
     /// # Errors
     /// A file cannot be read, or the header of a segment is damaged.
     pub fn records(&self, start: Option<Position>, mut each: impl FnMut(&Record<'_>)) -> Result<(), Error> {
-        let start = start.unwrap_or(Position::ZERO);
+        self.scan(start.unwrap_or(Position::ZERO), &mut |_, record| {
+            each(record);
+            ControlFlow::Continue(())
+        })
+    }
+
+    /// As [`Offline::records`], with the position of each record, and only until `each` breaks.
+    ///
+    /// # Errors
+    /// As [`Offline::records`].
+    pub fn scan(
+        &self,
+        start: Position,
+        each: &mut dyn FnMut(Position, &Record<'_>) -> ControlFlow<()>,
+    ) -> Result<(), Error> {
         for id in segment::list(&*self.disk)?.into_iter().filter(|id| start.segment <= *id) {
             let Some(segment) = open_or_blank(&*self.disk, id)? else { return Ok(()) };
             let mut window = Window::new(&segment, u64::MAX)?;
@@ -59,7 +74,9 @@ impl Offline {
             let mut is_sealed = false;
             while !is_sealed {
                 let Ok(record) = window.record(at.offset)? else { return Ok(()) };
-                each(&record);
+                if each(at, &record).is_break() {
+                    return Ok(());
+                }
                 is_sealed = record.head.kind == RecordKind::Seal;
                 at = at.after(record.stored_bytes);
             }
