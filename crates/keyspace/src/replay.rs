@@ -25,11 +25,14 @@
 //! # Deliberately not here
 //! - Notifying subscribers, blocked commands or watching clients. When a node begins to lead, all absent keys that
 //!   its clients watch count as changed.
+//! - Loading the cold keys of many records together ([`preload`]).
 //! - Deciding whether a record is committed and may be replayed. The caller does that.
 //! - Before a follower becomes leader and runs commands, it calls [`Keyspace::follow_annotations`] if one of its
 //!   partitions [has annotations](Partition::has_annotations), as [`finish_restart`] does.
 
 mod effects;
+pub mod preload;
+mod upcoming;
 
 use self::effects::BatchReplay;
 use crate::database::Stamp;

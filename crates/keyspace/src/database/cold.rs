@@ -120,6 +120,11 @@ impl Database {
         Some(Lookup { files, hash })
     }
 
+    /// The hash of `key`, if a load of it would search the files.
+    pub(crate) fn hash_to_search(&self, key: &[u8]) -> Option<u64> {
+        self.has_cold_keys().then(|| hash_bytes(key)).filter(|hash| self.files_for(*hash, key).is_some())
+    }
+
     /// Checks that the files lack a key that the index lacks. That costs as much as a load, unless the last load was for this key.
     ///
     /// # Panics

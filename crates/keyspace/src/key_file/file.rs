@@ -5,7 +5,7 @@
 //! ```
 //! Deliberately not here: which file decides (`database/cold.rs`).
 
-use super::blocks::{BLOCK_HEAD_BYTES, body_of, read_exactly};
+use super::blocks::{BLOCK_HEAD_BYTES, BUFFER_BYTES, body_of, read_exactly};
 use super::entry::{FiledEntry, key_of};
 use super::error::{Cause, FileError, damaged};
 use super::filter::Filter;
@@ -18,6 +18,12 @@ use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use values::effect::read_expires;
+use values::hasher::hash_bytes;
+
+/// A search for many keys reads over a gap of up to this size between two blocks, which costs less than another read from the disk.
+const GAP_BYTES_MAX: u64 = 16 << 10;
+/// If it needs a summary for so many keys, that read is cheap for each of them, and the summary does not stay in memory.
+const SUMMARY_SHARED_COUNT: usize = 16;
 
 /// How many key files the process keeps open, and how many it may. Any other is opened for each read.
 static OPEN_COUNT: AtomicUsize = AtomicUsize::new(0);
@@ -108,6 +114,42 @@ fn read_groups(body: &[u8], index_offset: u64) -> Result<Box<[Group]>, Truncated
 
 fn group_index(groups: &[Group], rank: u64) -> usize {
     groups.partition_point(|group| group.rank <= rank).saturating_sub(1)
+}
+
+/// A hash that has passed a filter, and the block that would have its key.
+struct Candidate {
+    hash: u64,
+    block: Range<u64>,
+}
+
+/// How many of the first candidates one read serves. Their blocks ascend.
+fn first_run_count(candidates: &[Candidate]) -> usize {
+    let Some(first) = candidates.first() else { return 0 };
+    let continues = |pair: &&[Candidate]| {
+        let (last, next) = (&pair[0].block, &pair[1].block);
+        let is_near = next.start.checked_sub(last.end).is_some_and(|gap_bytes| gap_bytes <= GAP_BYTES_MAX);
+        last == next || (is_near && next.end - first.block.start <= BUFFER_BYTES as u64)
+    };
+    1 + candidates.windows(2).take_while(continues).count()
+}
+
+/// Calls `each` for the entries and markers of a block that have the hash of a candidate.
+fn search_block(
+    body: &[u8],
+    mut candidates: &[Candidate],
+    each: &mut impl FnMut(u64, &[u8]) -> Result<(), Truncated>,
+) -> Result<(), Truncated> {
+    let mut reader = Reader::new(body);
+    while !reader.is_empty() && !candidates.is_empty() {
+        let entry = reader.bytes()?;
+        let hash = hash_bytes(key_of(entry)?);
+        let passed_count = candidates.iter().take_while(|candidate| rank_of(candidate.hash) < rank_of(hash)).count();
+        candidates = &candidates[passed_count..];
+        if candidates.first().is_some_and(|candidate| candidate.hash == hash) {
+            each(hash, entry)?;
+        }
+    }
+    Ok(())
 }
 
 impl KeyFile {
@@ -229,6 +271,56 @@ impl KeyFile {
             }
             Ok(None)
         })
+    }
+
+    /// Calls `each` for the entries and markers with these hashes, which are distinct and in the order of the file. Returns the hashes
+    /// that it has found, in the same order.
+    ///
+    /// # Cost
+    /// Reads each block at most once, and neighboring blocks together.
+    pub(crate) fn search_sorted(
+        &self,
+        hashes: &[u64],
+        mut each: impl FnMut(u64, &[u8]) -> Result<(), Truncated>,
+    ) -> Result<Vec<u64>, FileError> {
+        let (candidates, mut found) = (self.candidates(hashes)?, Vec::new());
+        let mut each = |hash, entry: &[u8]| {
+            found.push(hash);
+            each(hash, entry)
+        };
+        let mut rest = &candidates[..];
+        while let Some(run) = rest.split_off(..first_run_count(rest)).filter(|run| !run.is_empty()) {
+            let start = run[0].block.start;
+            let bytes = self.read(&(start..run[run.len() - 1].block.end), ReadMode::Wait)?;
+            for sharing in run.chunk_by(|one, next| one.block == next.block) {
+                let block = &sharing[0].block;
+                let within = (block.start - start) as usize..(block.end - start) as usize;
+                let body = body_of(self.held.listed.id, block.start, &bytes[within]);
+                let body = body.map_err(|cause| self.held.failed(cause))?;
+                self.counters().block_reads.fetch_add(1, Relaxed);
+                search_block(&body, sharing, &mut each).map_err(|_| self.malformed(block.start))?;
+            }
+        }
+        found.dedup();
+        Ok(found)
+    }
+
+    /// Those of the sorted `hashes` that pass the filters.
+    fn candidates(&self, hashes: &[u64]) -> Result<Vec<Candidate>, FileError> {
+        let (groups, mut candidates) = (self.groups(ReadMode::Wait)?, Vec::new());
+        let mut rest = hashes;
+        while let Some(first) = rest.first() {
+            let index = group_index(groups, rank_of(*first));
+            let is_within = |hash: &u64| groups.get(index + 1).is_none_or(|next| rank_of(*hash) < next.rank);
+            let (within, after) = rest.split_at(1 + rest[1..].partition_point(is_within));
+            let group = &groups[index];
+            self.with_summary(group, (ReadMode::Wait, within.len() < SUMMARY_SHARED_COUNT), |summary| {
+                let candidate = |hash: &u64| Some(Candidate { hash: *hash, block: summary.block_with(group, *hash)? });
+                candidates.extend(within.iter().filter_map(candidate));
+            })?;
+            rest = after;
+        }
+        Ok(candidates)
     }
 
     /// The next read of a search for this hash. `None` if the file is known not to have the key.

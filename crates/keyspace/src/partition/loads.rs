@@ -8,6 +8,7 @@ use crate::index::access::AccessClock;
 use crate::key_file::{FileError, FileList, Files, Totals};
 use base::{TimeMs, Truncated, Version};
 use env::ReadMode;
+use std::sync::atomic::Ordering::Relaxed;
 use values::error::ReadError;
 use values::hasher::hash_bytes;
 use values::location::Location;
@@ -69,6 +70,26 @@ impl Partition {
     pub(crate) fn admit(&mut self, db: u8, hash: u64, entry: &[u8]) -> Result<(), Truncated> {
         let loaded_bytes = self.db_mut(db).admit(hash, entry)?;
         self.count_load(db, loaded_bytes);
+        Ok(())
+    }
+
+    /// Loads the cold keys with these hashes, which are in the order of the files. Of several keys with one hash, some may stay cold.
+    ///
+    /// # Errors
+    /// A file cannot be read. The older files are not searched then, because it may have replaced their entries.
+    pub(crate) fn load_sorted(&mut self, db: u8, hashes: &[u64]) -> Result<(), FileError> {
+        let files = self.db(db).key_files().cloned().unwrap_or_default();
+        let mut missing = hashes.to_vec();
+        for file in files.iter().rev() {
+            if missing.is_empty() || !self.db(db).has_cold_keys() {
+                break;
+            }
+            let count_before = self.index(db).len();
+            let searched = file.search_sorted(&missing, |hash, entry| self.admit(db, hash, entry));
+            file.counters().loaded.fetch_add((self.index(db).len() - count_before) as u64, Relaxed);
+            let mut found = searched?.into_iter().peekable();
+            missing.retain(|hash| found.next_if_eq(hash).is_none());
+        }
         Ok(())
     }
 
