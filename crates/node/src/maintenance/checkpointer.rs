@@ -102,8 +102,9 @@ impl Housekeeper {
             _ => 0,
         };
         let is_more_than = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed) < tail_bytes;
+        let is_early = self.quiet_polls == QUIET_POLLS || node.would_replay_again();
         let is_due = is_more_than(&node.checkpoints.tail_bytes_due)
-            || (self.quiet_polls == QUIET_POLLS && is_more_than(&node.checkpoints.tail_bytes_due_quiet));
+            || (is_early && is_more_than(&node.checkpoints.tail_bytes_due_quiet));
         let is_scrubbing = self.scrubber.turn(node);
         node.repair_turn();
         let step = self.compactor.turn(node);
@@ -227,6 +228,15 @@ impl Node {
             }
         }
         bytes
+    }
+
+    /// Whether the start has replayed a long tail that no cycle has shortened since. A cycle then follows even under load, because the
+    /// next crash would repeat that replay. A failed cycle is retried as any other.
+    fn would_replay_again(&self) -> bool {
+        QUIET_TAIL_BYTES < self.recovered.bytes
+            && self.counters.checkpoints.load(Ordering::Relaxed) == 0
+            && self.is_loaded()
+            && !self.checkpoint_failed()
     }
 
     /// The end of a pause of `factor` times the last cycle's duration.
@@ -509,8 +519,60 @@ impl Node {
 mod tests {
     use super::*;
     use crate::state::checkpoints::Cycles;
+    use crate::{MemoryLimit, Options};
+    use base::DbId;
+    use env::{RealClock, RealEntropy};
+    use journal::{SEGMENT_BYTES_MIN, SyncMode};
+    use keyspace::database::PieceLimits;
+    use keyspace::{Begin, Tx};
+    use sim::SimDisk;
+    use std::sync::Arc;
 
     const FAILURE: Result<(), CheckpointError> = Err(CheckpointError::Journal(journal::Error::Stopped));
+
+    fn open(disk: &SimDisk) -> Node {
+        let options = Options {
+            partition_count: 4,
+            segment_bytes: 16 * SEGMENT_BYTES_MIN,
+            sync: SyncMode::Os,
+            memory: MemoryLimit::NONE,
+            checkpoint_bytes: 1 << 30,
+            pieces: PieceLimits::STANDARD,
+            fatal: Box::new(|error| panic!("{error}")),
+        };
+        Node::open(Arc::new(disk.clone()), Arc::new(RealClock::new()), &RealEntropy, options, &()).unwrap()
+    }
+
+    /// Writes until the tail has grown by `bytes`, with a turn of the housekeeper after each tenth. So the node is never idle.
+    fn write_under_load(node: &Node, bytes: u64) {
+        let (mut housekeeper, mut spare) = (Housekeeper::default(), Vec::new());
+        for _ in 0..10 {
+            let wanted_bytes = node.tail_bytes() + bytes / 10;
+            while node.tail_bytes() < wanted_bytes {
+                let moment = node.moment();
+                let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: false };
+                let partitions = [node.keyspace.partition_of(b"key")];
+                let mut tx = Tx::begin(&node.keyspace, &node.journal, &partitions, begin, &mut spare);
+                tx.put_string(b"key", &[b'v'; 1000], None);
+                tx.commit(&mut Vec::new());
+                node.journal.write_through(node.journal.tail()).unwrap();
+            }
+            housekeeper.turn(node);
+        }
+    }
+
+    #[test]
+    fn one_cycle_follows_a_long_replay_even_under_load() {
+        for (replayed_bytes, expected_count) in [(QUIET_TAIL_BYTES / 4, 0), (QUIET_TAIL_BYTES * 5 / 4, 1)] {
+            let disk = SimDisk::new();
+            let crashed = open(&disk);
+            write_under_load(&crashed, replayed_bytes);
+            let node = open(&SimDisk::holding(disk.content()));
+            assert!(replayed_bytes <= node.recovered.bytes);
+            write_under_load(&node, 2 * QUIET_TAIL_BYTES);
+            assert_eq!(node.counters.checkpoints.load(Ordering::Relaxed), expected_count);
+        }
+    }
 
     #[test]
     fn a_cycle_that_was_under_way_is_not_the_one_that_was_asked_for() {
