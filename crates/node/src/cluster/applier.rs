@@ -11,6 +11,7 @@
 use crate::directory::open::{self, OpenError, read_file};
 use crate::maintenance::copies::Peers;
 use crate::maintenance::copies::message::Moment;
+use crate::memory::key_eviction::PRELOAD_KEPT_DIVISOR;
 use crate::node::Node;
 use crate::node::member::stored_sizes::DataSizes;
 use crate::node::member::{Cluster, DAMAGED_PATH, Job};
@@ -18,6 +19,7 @@ use crate::pool::{Next, next_tick_ns};
 use journal::{BoxError, Position, ReadMode, Record};
 use keyspace::read_ahead::ReadAhead;
 use keyspace::record::fetch;
+use keyspace::replay::preload::Preloader;
 use keyspace::replay::{Order, ReplayError, finish_restart, replay_record};
 use keyspace::{Garbage, Spilled};
 use replication::{Entry, Event};
@@ -41,8 +43,17 @@ pub(super) fn task(jobs: mpsc::Receiver<Job>) -> impl FnMut(&Arc<Node>) -> Next 
     let mut stored_end = Position::ZERO;
     move |node| {
         let cluster = node.cluster.as_ref().expect("only members apply entries");
-        let mut applier =
-            Applier { node, cluster, start, stored_end, is_fresh, garbage: Vec::new(), unmeasured_bytes, damage: None };
+        let mut applier = Applier {
+            node,
+            cluster,
+            start,
+            stored_end,
+            is_fresh,
+            garbage: Vec::new(),
+            unmeasured_bytes,
+            damage: None,
+            preloader: None,
+        };
         let next = applier.turn(&jobs);
         (start, is_fresh, unmeasured_bytes) = (applier.start, applier.is_fresh, applier.unmeasured_bytes);
         stored_end = applier.stored_end;
@@ -63,6 +74,8 @@ struct Applier<'n> {
     unmeasured_bytes: usize,
     /// The damaged value at which the job has failed.
     damage: Option<String>,
+    /// Only during a load. At other times, the keys in memory are a cache that clients read, and few entries wait.
+    preloader: Option<Preloader<'n>>,
 }
 
 impl Applier<'_> {
@@ -130,7 +143,10 @@ impl Applier<'_> {
             self.damage = Some(format!("the page at {at} is damaged, and no other replica has sent a copy"));
             journal::Error::PositionUnknown { at }
         })?;
-        self.apply(entries)?;
+        self.preloader = Some(Preloader::new(&node.keyspace));
+        let applied = self.apply(entries);
+        self.preloader = None;
+        applied?;
         finish_restart(&node.keyspace, cluster.applied_end(), false);
         // Normally there is no such file. If it stays, the next load finds nothing to repair.
         drop(node.disk.remove(DAMAGED_PATH));
@@ -141,13 +157,37 @@ impl Applier<'_> {
     }
 
     fn apply(&mut self, entries: &[Entry]) -> Result<(), journal::Error> {
-        for entry in entries {
+        for (index, entry) in entries.iter().enumerate() {
+            self.preload_if_due(&entries[index..]);
             self.read_ahead(entry);
             self.apply_entry(entry)?;
             self.cluster.applied_end.fetch_max(entry.end.to_raw(), Ordering::AcqRel);
             self.spill_if_far_over();
         }
         Ok(())
+    }
+
+    /// Loads the cold keys of the first of the `coming` entries together, if many of the last ones had to be loaded.
+    fn preload_if_due(&mut self, coming: &[Entry]) {
+        let (node, start) = (self.node, self.start);
+        let Some(preloader) = &mut self.preloader else { return };
+        if !preloader.is_due(coming[0].start) {
+            return;
+        }
+        let spill_bytes = Some(node.memory_limit().spill_bytes()).filter(|bytes| *bytes != 0);
+        let limit = spill_bytes.unwrap_or(u64::MAX).min(node.spill_target());
+        if preloader.needs_room() && 0 < node.evictable_bytes(limit) {
+            node.evict_keys(node.measure_memory().saturating_sub(limit / PRELOAD_KEPT_DIVISOR), limit);
+        }
+        node.measure_memory();
+        preloader.preload(limit / 8 * 7, |visit| {
+            // Only an error ends a scan early. If it is a real one, applying the entry meets it again.
+            let mut each = |at, record: &Record<'_>| {
+                visit(at, record).continue_value().ok_or_else(|| "the window is complete".into())
+            };
+            _ = coming.iter().try_for_each(|entry| entry.each_record(&node.journal, start, &mut each));
+        });
+        node.measure_memory();
     }
 
     /// The leader has read the pages for many clients at once. A follower that read them one by one would fall behind.
@@ -186,6 +226,9 @@ impl Applier<'_> {
     }
 
     fn apply_record(&mut self, at: Position, record: &Record<'_>) -> Result<(), BoxError> {
+        if let Some(preloader) = &mut self.preloader {
+            preloader.prefetch(at);
+        }
         let (node, cluster, damage) = (self.node, self.cluster, &mut self.damage);
         let mut fetch = |wanted: &Spilled| {
             read_or_copy(node, wanted).inspect_err(|error| {

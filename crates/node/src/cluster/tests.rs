@@ -11,10 +11,12 @@ use base::DbId;
 use env::{Disk, RealClock, RealEntropy};
 use journal::{SEGMENT_BYTES_MIN, SyncMode};
 use keyspace::database::PieceLimits;
-use keyspace::{Begin, Tx};
+use keyspace::record::fetch;
+use keyspace::{Begin, Spilled, Tx};
 use replication::{Change, Frame, LogFault, Member, MemberId, Members, Role};
 use sim::{Fault, SimDisk};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Nobody else is there.
@@ -40,11 +42,15 @@ fn open(disk: &SimDisk) -> Arc<Node> {
 }
 
 fn open_as(disk: &SimDisk, shard: Option<crate::ShardOptions<'_>>) -> Arc<Node> {
+    open_limited(disk, shard, 0)
+}
+
+fn open_limited(disk: &SimDisk, shard: Option<crate::ShardOptions<'_>>, bytes_max: u64) -> Arc<Node> {
     let options = Options {
         partition_count: 4,
         segment_bytes: SEGMENT_BYTES_MIN,
         sync: SyncMode::Os,
-        memory: MemoryLimit { bytes_max: 0, policy: MemoryPolicy::Spill, samples: 5, ..MemoryLimit::NONE },
+        memory: MemoryLimit { bytes_max, policy: MemoryPolicy::Spill, samples: 5, ..MemoryLimit::NONE },
         checkpoint_bytes: 1 << 30,
         pieces: PieceLimits::STANDARD,
         fatal: Box::new(|error| panic!("{error}")),
@@ -62,7 +68,10 @@ fn leader() -> Arc<Node> {
 
 fn leader_on(disk: &SimDisk) -> Arc<Node> {
     open(disk).form_cluster("", &RealEntropy).expect("the disk has room");
-    let node = open(disk);
+    lead(open(disk))
+}
+
+fn lead(node: Arc<Node>) -> Arc<Node> {
     node.start_cluster(Arc::new(NoPeers));
     while !node.cluster.as_ref().expect("it is a member").serves() {
         std::thread::yield_now();
@@ -115,6 +124,46 @@ fn put(node: &Node, key: &[u8]) {
     let mut tx = Tx::begin(&node.keyspace, &node.journal, &[node.keyspace.partition_of(key)], begin, &mut spare);
     tx.put_string(key, b"value", None);
     tx.commit(&mut Vec::new());
+}
+
+/// The keys of each partition, as text. It leaves out the partition's version, which a new leader raises.
+fn keys_of(node: &Node) -> Vec<String> {
+    let mut fetch = |wanted: &Spilled| Ok(fetch::read_or_stop(&node.journal, wanted));
+    let dumps = node.keyspace.ids().map(|id| node.keyspace.lock(id).dump(&mut fetch).expect("the files are intact"));
+    dumps.map(|dump| dump.split_once('\n').expect("the first line has the version").1.to_owned()).collect()
+}
+
+#[test]
+fn a_member_that_restarts_loads_the_cold_keys_of_many_entries_together() {
+    const KEY_COUNT: u64 = 40_000;
+    const LIMIT_BYTES: u64 = 600 << 10;
+    let disk = SimDisk::new();
+    let node = leader_on(&disk);
+    let cluster = node.cluster.as_ref().expect("it is a member");
+    let write = |step: usize| {
+        for numbers in (0..KEY_COUNT).step_by(step).collect::<Vec<_>>().chunks(50) {
+            for number in numbers {
+                put(&node, format!("key:{number}").as_bytes());
+            }
+            cluster.propose();
+            while cluster.committed_end() < node.journal.effects_end() {
+                std::thread::yield_now();
+            }
+        }
+    };
+    write(1);
+    node.checkpoint_all(false).expect("the disk has room");
+    write(2);
+    let live = keys_of(&node);
+    cluster.stop();
+    node.journal.close().expect("the disk syncs");
+    let found = lead(open_limited(&SimDisk::holding(disk.content()), None, LIMIT_BYTES));
+    let counters = &found.key_store().counters;
+    let [loaded_count, read_count] = [&counters.loaded, &counters.block_reads].map(|count| count.load(Relaxed));
+    assert!(KEY_COUNT / 2 <= loaded_count && read_count < KEY_COUNT / 8, "{read_count} reads for {loaded_count} keys");
+    assert!(found.measure_memory() <= LIMIT_BYTES);
+    assert!(keys_of(&found) == live);
+    found.cluster.as_ref().expect("it is a member").stop();
 }
 
 #[test]

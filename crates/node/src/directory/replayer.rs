@@ -5,8 +5,10 @@
 //! afterwards                    the deferred records are replayed, and keys and values leave memory
 //! ```
 //! Values and pages can be written only to an open journal, and pages can be read only from one.
+//!
+//! If many records change cold keys, these are [preloaded](keyspace::replay::preload), for as many records as fit in memory.
 
-use crate::memory::key_eviction::{KEY_COUNT_MIN, evict, evictable_bytes};
+use crate::memory::key_eviction::{KEY_COUNT_MIN, PRELOAD_KEPT_DIVISOR, evict, evictable_bytes};
 use crate::memory::limit::MemoryLimit;
 use base::{PartitionId, Reader, TimeMs, Version};
 use journal::{BoxError, Journal, Offline, Position, ReadMode, Record, Replay};
@@ -14,6 +16,7 @@ use keyspace::database::PieceLimits;
 use keyspace::eviction::Eviction;
 use keyspace::record::batch;
 use keyspace::record::fetch::{self, Fetch};
+use keyspace::replay::preload::Preloader;
 use keyspace::replay::{Order, replay_record};
 use keyspace::{AccessClock, Keyspace, Partition, Spilled};
 use replication::Entries;
@@ -56,6 +59,7 @@ pub(crate) struct LiveState<'r> {
     /// The partition whose values are released next.
     hand: u16,
     now: TimeMs,
+    preloader: Preloader<'r>,
 }
 
 impl<'r> LiveState<'r> {
@@ -83,6 +87,7 @@ impl<'r> LiveState<'r> {
             used_bytes_max,
             hand: 0,
             now: TimeMs(0),
+            preloader: Preloader::new(keyspace),
         };
         state.weigh();
         state
@@ -93,6 +98,7 @@ impl<'r> LiveState<'r> {
     }
 
     fn replay(&mut self, at: Position, record: &Record<'_>, fetch: &mut Fetch<'_>) -> Result<(), BoxError> {
+        self.preloader.prefetch(at);
         replay_record(self.keyspace, at, record, self.order, fetch, &mut Vec::new())?;
         (self.unweighed_bytes, self.now) = (self.unweighed_bytes + record.body.len(), record.head.time);
         if WEIGH_EVERY_BYTES <= self.unweighed_bytes
@@ -111,27 +117,57 @@ impl<'r> LiveState<'r> {
         self.keyspace.headroom.renew(room_bytes.saturating_add(self.limit.slack_bytes()), self.now);
     }
 
+    /// The usage up to which a preload fills the memory, and down to which a release frees it.
+    fn wanted_bytes(&self) -> u64 {
+        self.used_bytes_max / 8 * 7
+    }
+
+    /// Loads the cold keys of the records from `at` on. The files of the journal have all of these records, also once it is open.
+    fn preload(&mut self, at: Position, offline: &Offline) {
+        self.weigh();
+        // The replay reports a record that cannot be read.
+        self.preloader.preload(self.wanted_bytes(), |visit| _ = offline.scan(at, visit));
+        self.weigh();
+    }
+
+    /// Evicts most keys, so that the next preload has many keys for each block.
+    fn make_room_for_preload(&mut self) {
+        self.weigh();
+        self.evict_down_to(self.used_bytes_max / PRELOAD_KEPT_DIVISOR);
+        for id in self.keyspace.ids() {
+            let mut partition = self.keyspace.lock(id);
+            while partition.compact() {}
+        }
+    }
+
+    /// Evicts keys until `used_bytes` are in use, as far as keys may leave memory.
+    fn evict_down_to(&self, used_bytes: u64) {
+        if evictable_bytes(self.keyspace, KEY_COUNT_MIN, self.wanted_bytes(), 0) == 0 {
+            return;
+        }
+        let excess = (self.keyspace.accounted().used_bytes as u64).saturating_sub(used_bytes);
+        let clock =
+            AccessClock { seconds: self.now.0 as u64 / 1000, frequency: self.limit.frequency(), random: excess };
+        let eviction = Eviction {
+            key_count_min: KEY_COUNT_MIN,
+            pieces: self.pieces,
+            clock,
+            now: self.now,
+            must_stop: &|| false,
+            between_steps: &|| (),
+        };
+        // If no file can be written, the keys stay. The running node reports why.
+        _ = evict(self.keyspace, excess, self.wanted_bytes(), &eviction);
+    }
+
     /// If memory is over the limit, evicts keys, and releases the values of one partition after the other, until an eighth of it is free.
     fn release(&mut self) {
         if !self.is_over() {
             return;
         }
-        let (keyspace, wanted_bytes) = (self.keyspace, self.used_bytes_max / 8 * 7);
+        let (keyspace, wanted_bytes) = (self.keyspace, self.wanted_bytes());
         let excess = || (keyspace.accounted().used_bytes as u64).saturating_sub(wanted_bytes);
-        if 0 < evictable_bytes(keyspace, KEY_COUNT_MIN, wanted_bytes, 0) {
-            let clock =
-                AccessClock { seconds: self.now.0 as u64 / 1000, frequency: self.limit.frequency(), random: excess() };
-            let eviction = Eviction {
-                key_count_min: KEY_COUNT_MIN,
-                pieces: self.pieces,
-                clock,
-                now: self.now,
-                must_stop: &|| false,
-                between_steps: &|| (),
-            };
-            // If no file can be written, the keys stay. The running node reports why.
-            _ = evict(keyspace, excess(), wanted_bytes, &eviction);
-        }
+        self.evict_down_to(wanted_bytes);
         for _ in keyspace.ids().take_while(|_| 0 < excess()) {
             let mut partition = keyspace.lock(PartitionId(self.hand));
             self.hand = (self.hand + 1) % keyspace.partition_count();
@@ -168,13 +204,19 @@ fn is_heavy(record: &Record<'_>) -> bool {
 impl Replayer<'_> {
     /// Replays the deferred records, which end at `end`. It may append values and pages after them.
     pub(crate) fn finish(self, journal: &Journal, end: Position) -> Result<(), journal::Error> {
-        let Replayer { mut state, deferred, entries: None, .. } = self else { return Ok(()) };
+        let Replayer { mut state, offline, deferred, entries: None, .. } = self else { return Ok(()) };
         let mut fetch = |wanted: &Spilled| {
             Ok(fetch::read(journal, wanted, ReadMode::Wait)?.expect("a waiting read does not give up"))
         };
         state.weigh();
         if let Some(start) = deferred {
             journal.scan_range(start..end, &mut |at, record| {
+                if state.preloader.is_due(at) {
+                    if state.preloader.needs_room() {
+                        state.make_room_for_preload();
+                    }
+                    state.preload(at, &offline);
+                }
                 state.release();
                 state.replay(at, record, &mut fetch)
             })?;
@@ -193,6 +235,14 @@ impl Replay for Replayer<'_> {
         if self.deferred.is_some() || self.state.needs_journal || self.state.is_over() || is_heavy(record) {
             self.deferred.get_or_insert(at);
             return Ok(());
+        }
+        if self.state.preloader.is_due(at) {
+            // Making room writes key files, and the directory must not change before the whole journal is checked.
+            if self.state.preloader.needs_room() {
+                self.deferred = Some(at);
+                return Ok(());
+            }
+            self.state.preload(at, &self.offline);
         }
         self.state.replay(at, record, &mut |wanted: &Spilled| fetch::read_offline(&self.offline, wanted))
     }

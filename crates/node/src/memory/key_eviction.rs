@@ -10,6 +10,9 @@ pub(crate) const KEY_BYTES_TYPICAL: u64 = 64;
 /// A database of a partition with fewer keys keeps them in memory.
 pub(crate) const KEY_COUNT_MIN: usize = 256;
 
+/// Between two [preloads](keyspace::replay::preload), a replay evicts keys until only this part of the limit is in use.
+pub(crate) const PRELOAD_KEPT_DIVISOR: u64 = 8;
+
 /// The memory of the keys that may leave it under a limit, if they should. `unspillable_bytes` is what spilling cannot free.
 pub(crate) fn evictable_bytes(
     keyspace: &keyspace::Keyspace,

@@ -21,6 +21,7 @@
 //! | [`crash`]    | after a crash at any moment, nothing acknowledged is lost, and no version used again |
 //! | [`damage`]   | every flipped bit is refused, or makes no difference, or looks like a torn write     |
 //! | [`paged`]    | large collections stay within the memory limit, also in a restart                    |
+//! | [`preload`]  | a replay reads the cold keys of many records together, within the limit              |
 //! | [`queues`]   | queues answer like a plain list of jobs, wherever the bodies of the jobs are          |
 //! | [`repair`]   | on a real directory, damage is named, and only what is named is discarded            |
 //! | [`splits`]   | splits lose nothing and finish, whatever fails                                       |
@@ -45,6 +46,7 @@ mod key_files;
 mod memory;
 mod merged;
 mod paged;
+mod preload;
 mod queues;
 mod reopened;
 mod repair;
