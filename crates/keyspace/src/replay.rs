@@ -31,6 +31,7 @@
 //!   partitions [has annotations](Partition::has_annotations), as [`finish_restart`] does.
 
 mod effects;
+pub mod group;
 pub mod preload;
 mod upcoming;
 

@@ -19,6 +19,7 @@ use crate::pool::{Next, next_tick_ns};
 use journal::{BoxError, Position, ReadMode, Record};
 use keyspace::read_ahead::ReadAhead;
 use keyspace::record::fetch;
+use keyspace::replay::group::RecordGroup;
 use keyspace::replay::preload::Preloader;
 use keyspace::replay::{Order, ReplayError, finish_restart, replay_record};
 use keyspace::{Garbage, Spilled};
@@ -53,6 +54,7 @@ pub(super) fn task(jobs: mpsc::Receiver<Job>) -> impl FnMut(&Arc<Node>) -> Next 
             unmeasured_bytes,
             damage: None,
             preloader: None,
+            group: RecordGroup::default(),
         };
         let next = applier.turn(&jobs);
         (start, is_fresh, unmeasured_bytes) = (applier.start, applier.is_fresh, applier.unmeasured_bytes);
@@ -76,6 +78,8 @@ struct Applier<'n> {
     damage: Option<String>,
     /// Only during a load. At other times, the keys in memory are a cache that clients read, and few entries wait.
     preloader: Option<Preloader<'n>>,
+    /// Empty between two entries.
+    group: RecordGroup,
 }
 
 impl Applier<'_> {
@@ -204,19 +208,12 @@ impl Applier<'_> {
     }
 
     fn apply_entry(&mut self, entry: &Entry) -> Result<(), journal::Error> {
-        let (node, start) = (self.node, self.start);
+        let node = self.node;
         let mut applied = None;
         let mut restored = None;
         loop {
-            let result = retry_during_fault(node, journal::Error::is_temporary, || {
-                entry.each_record(&node.journal, start, &mut |at, record| {
-                    if applied < Some(at) {
-                        self.apply_record(at, record)?;
-                        applied = Some(at);
-                    }
-                    Ok(())
-                })
-            });
+            let result =
+                retry_during_fault(node, journal::Error::is_temporary, || self.apply_records(entry, &mut applied));
             let damaged = result.as_ref().err().and_then(journal::Error::damaged_at);
             match damaged.filter(|_| restored < damaged) {
                 Some(at) if Peers::new(node, Moment::Past).restore_batch(at).is_ok() => restored = damaged,
@@ -225,10 +222,30 @@ impl Applier<'_> {
         }
     }
 
-    fn apply_record(&mut self, at: Position, record: &Record<'_>) -> Result<(), BoxError> {
-        if let Some(preloader) = &mut self.preloader {
-            preloader.prefetch(at);
+    /// Applies the records of `entry` after the one at `applied`, and advances that position.
+    fn apply_records(&mut self, entry: &Entry, applied: &mut Option<Position>) -> Result<(), journal::Error> {
+        let (node, start, skipped) = (self.node, self.start, *applied);
+        let mut group = std::mem::take(&mut self.group);
+        let mut begun = entry.start;
+        let mut apply = |at, record: &Record<'_>| {
+            begun = at;
+            self.apply_record(at, record).inspect(|()| *applied = Some(at))
+        };
+        let scanned = entry.each_record(&node.journal, start, &mut |at, record| {
+            if skipped < Some(at) { group.push(&node.keyspace, at, record, &mut apply) } else { Ok(()) }
+        });
+        // This includes the records before one that cannot be read.
+        let flushed = group.flush(&node.keyspace, &mut apply);
+        self.group = group;
+        match (flushed, scanned) {
+            (Err(source), _) | (_, Err(journal::Error::Visitor { source, .. })) => {
+                Err(journal::Error::Visitor { at: begun, source })
+            }
+            (Ok(()), scanned) => scanned,
         }
+    }
+
+    fn apply_record(&mut self, at: Position, record: &Record<'_>) -> Result<(), BoxError> {
         let (node, cluster, damage) = (self.node, self.cluster, &mut self.damage);
         let mut fetch = |wanted: &Spilled| {
             read_or_copy(node, wanted).inspect_err(|error| {
