@@ -134,6 +134,7 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
         // Idle threads take turns, so periodic work keeps as many alive as it has jobs in this time.
         .thread_keep_alive(std::time::Duration::from_millis(600))
         .on_thread_park(crate::allocator::release_if_requested)
+        .on_thread_unpark(node::gate::worker_has_woken)
         .on_thread_start(|| env::take_slices(env::Slices::Short))
         .build();
     let runtime = match threads {

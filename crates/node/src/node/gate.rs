@@ -4,12 +4,14 @@
 //! mode `always` they must be synced. Error replies and reads wait, too, because they also reveal earlier writes.
 //!
 //! Before a connection waits, it yields once, so that every other ready connection runs its commands first. Then one of
-//! them writes the journal's buffer for all (`docs/adr/0003-one-write-for-all-ready-connections.md`).
+//! them writes the journal's buffer for all. A worker's first reply after a sleep does not yield
+//! (`docs/adr/0003-one-write-for-all-ready-connections.md`).
 
 use crate::node::Node;
 use crate::node::member::{LeaderEpoch, LeadershipLost};
 use env::Clock;
 use journal::{Error, Position, SyncMode};
+use std::cell::Cell;
 use std::fmt;
 use std::future::poll_fn;
 use std::task::Poll;
@@ -84,7 +86,7 @@ impl Node {
     pub async fn settle(&self, since: LeaderEpoch, mut revealed: Position) -> Result<u64, GateError> {
         if let Some(cluster) = &self.cluster {
             if revealed <= cluster.committed_end() {
-                run_other_tasks().await;
+                run_other_connections().await;
             } else {
                 // A connection may remember a position in a journal that a snapshot has replaced.
                 revealed = revealed.min(self.journal.effects_end());
@@ -96,7 +98,7 @@ impl Node {
             return Ok(env::monotonic_ns().saturating_sub(begun_ns));
         }
         if self.is_settled(revealed) {
-            run_other_tasks().await;
+            run_other_connections().await;
             return Ok(0);
         }
         if self.awaits_sync() {
@@ -104,7 +106,7 @@ impl Node {
             self.durable(revealed).await?;
             return Ok(env::monotonic_ns().saturating_sub(begun_ns));
         }
-        run_other_tasks().await;
+        run_other_connections().await;
         if !self.journal.try_write_through(revealed)? {
             self.write_after_other_thread(revealed).await?;
         }
@@ -134,6 +136,24 @@ impl Node {
         }
         self.journal.request_sync();
         poll_fn(|ctx| self.journal.poll_durable(end, ctx)).await
+    }
+}
+
+thread_local! {
+    /// Whether this worker has passed no reply through the gate since it slept.
+    static HAS_JUST_WOKEN: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Records that this worker thread has woken up. A runtime that does not call this yields before every reply.
+pub fn worker_has_woken() {
+    HAS_JUST_WOKEN.set(true);
+}
+
+/// Lets the other ready connections run, except before a worker's first reply. Under a light load, that reply is the only one,
+/// and tokio would wake another worker for the yielded task. It does not tell whether other tasks are ready.
+async fn run_other_connections() {
+    if !HAS_JUST_WOKEN.replace(false) {
+        run_other_tasks().await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! A reply that waits for another thread's write does not put its own thread to sleep.
+//! When a reply yields at the gate.
 
 use crate::rig::Rig;
 use journal::SyncMode;
@@ -30,4 +30,22 @@ fn a_reply_yields_while_another_thread_writes_and_then_writes_itself() {
     assert!(node.journal.written() < revealed);
     assert!(matches!(poll(), Poll::Ready(Ok(_))));
     assert!(revealed <= node.journal.written());
+}
+
+/// A yield would wake another worker, which costs as much as the request.
+#[test]
+fn only_the_first_reply_of_a_woken_worker_passes_without_a_yield() {
+    let rig = Rig::new(SyncMode::Os);
+    let (node, mut client) = (&rig.node, rig.connect());
+    for command in [&["SET", "key", "value"][..], &["GET", "key"]] {
+        node::gate::worker_has_woken();
+        for yields in [false, true] {
+            let revealed = client.call(command).revealed;
+            let mut settled = pin!(node.settle(node.leader_epoch(), revealed));
+            let mut poll = || settled.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+            assert!(!yields || poll().is_pending(), "{command:?}");
+            assert!(matches!(poll(), Poll::Ready(Ok(_))), "{command:?}");
+            assert!(revealed <= node.journal.written());
+        }
+    }
 }
