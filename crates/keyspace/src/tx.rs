@@ -409,7 +409,7 @@ impl<'a> Tx<'a> {
 
     /// The partitions that have changes.
     pub(crate) fn changed_partitions(&self) -> impl Iterator<Item = &Partition> {
-        self.parts.iter().filter(|part| part.effect_count != 0).map(|part| &*part.guard)
+        self.parts.changed().map(|part| &*part.guard)
     }
 
     /// The locked partition `id`.
@@ -607,10 +607,7 @@ impl<'a> Tx<'a> {
 
     /// The values that stopped this transaction with [`Stop::Spilled`]. Fetch them and run the command again.
     pub fn take_spilled(&mut self) -> Vec<Spilled> {
-        assert!(
-            self.parts.iter().all(|part| part.effect_count == 0),
-            "a command is run anew only if it changed nothing"
-        );
+        assert!(!self.has_changes(), "a command is run anew only if it changed nothing");
         self.rare.take().map(|rare| rare.missing).unwrap_or_default()
     }
 
@@ -840,7 +837,7 @@ impl<'a> Tx<'a> {
     /// Whether anything was changed.
     #[inline]
     pub fn has_changes(&self) -> bool {
-        self.parts.iter().any(|part| part.effect_count > 0)
+        self.parts.changed().next().is_some()
     }
 
     #[cold]

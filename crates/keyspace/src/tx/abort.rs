@@ -76,7 +76,7 @@ impl<'a> Tx<'a> {
     pub fn savepoint(&mut self) -> Savepoint {
         self.is_undoable = true;
         let mut parts = Vec::new();
-        for index in 0..self.parts.len() {
+        for index in self.parts.used_indexes() {
             if self.parts[index].effect_count != 0 {
                 self.begin_undo(index);
                 let part = &mut self.parts[index];
@@ -116,7 +116,7 @@ impl<'a> Tx<'a> {
     #[cold]
     pub fn roll_back(&mut self, savepoint: &Savepoint) {
         let mut lasting = Vec::new();
-        for part in self.parts.iter_mut().filter(|part| part.guard.is_undoable()) {
+        for part in self.parts.used_mut().filter(|part| part.guard.is_undoable()) {
             let mark = savepoint.parts.iter().find(|mark| mark.id == part.id);
             let (effect_bytes, effect_count) = mark.map_or((0, 0), |mark| (mark.effect_bytes, mark.effect_count));
             // Only the first effect can be detached, and it is never one on a library.
@@ -153,14 +153,14 @@ impl<'a> Tx<'a> {
     /// About the memory that the undo logs add to that of the keys.
     #[inline]
     pub fn undo_bytes(&self) -> usize {
-        self.parts.iter().filter(|part| part.effect_count != 0).map(|part| part.guard.undo_bytes()).sum()
+        self.parts.totals().undo_bytes
     }
 
     /// Makes all changes final. Every savepoint becomes invalid.
     #[inline(never)]
     pub fn release_savepoints(&mut self) {
         self.is_undoable = false;
-        for part in self.parts.iter_mut().filter(|part| part.effect_count != 0 && part.guard.is_undoable()) {
+        for part in self.parts.changed_mut().filter(|part| part.guard.is_undoable()) {
             part.guard.end_undo();
         }
         for (db, key) in self.rare.as_mut().map(|rare| std::mem::take(&mut rare.created)).unwrap_or_default() {

@@ -110,8 +110,8 @@ impl Tx<'_> {
         match &self.parts {
             Parts::One(part) => part.id == topology || has_bodies(part),
             // A script asks for each of its commands, and may have locked every partition.
-            Parts::Several(parts) => {
-                self.has_locked_all() || parts.iter().any(|part| part.id == topology || has_bodies(part))
+            Parts::Several(_) => {
+                self.has_locked_all() || self.parts.iter().any(|part| part.id == topology || has_bodies(part))
             }
         }
     }

@@ -146,7 +146,7 @@ impl Tx<'_> {
     #[cold]
     pub(super) fn settle_loads(&mut self) {
         (self.last, self.rare().unsettled_count) = (None, 0);
-        for part in self.parts.iter_mut() {
+        for part in self.parts.used_mut() {
             part.guard.settle_loads();
             part.single_put = None;
         }

@@ -49,7 +49,10 @@ impl Tx<'_> {
     #[cold]
     pub fn add_receipt(&mut self, receipt: &[u8]) {
         let first = self.parts.iter().position(|part| part.effect_count > 0).unwrap_or(0);
-        let Some(part) = self.parts.get_mut(first) else { return };
+        if self.parts.is_empty() {
+            return;
+        }
+        let part = &mut self.parts[first];
         if part.effect_count == 0 {
             part.begin_effect(self.spare);
         }
@@ -64,7 +67,7 @@ impl Tx<'_> {
     /// `garbage`.
     pub fn forget(&mut self, garbage: &mut Vec<Garbage>) {
         self.release_savepoints();
-        for part in self.parts.iter_mut().filter(|part| part.guard.has_garbage()) {
+        for part in self.parts.used_mut().filter(|part| part.guard.has_garbage()) {
             garbage.append(&mut part.guard.take_garbage());
         }
         self.recycle_buffer();
@@ -76,12 +79,12 @@ impl Tx<'_> {
         self.parts.iter().map(|part| part.guard.used_bytes()).sum()
     }
 
-    /// Updates the memory accounting of the locked partitions; see
+    /// Updates the memory accounting of the partitions that it has used; see
     /// [`Keyspace::account_memory`](crate::Keyspace::account_memory).
     #[cold]
     pub fn account_memory(&mut self) -> isize {
         let keyspace = self.keyspace;
-        self.parts.iter_mut().map(|part| keyspace.account_memory(&mut part.guard)).sum()
+        self.parts.used_mut().map(|part| keyspace.account_memory(&mut part.guard)).sum()
     }
 
     /// Whether a read of this one partition has left no notification to send and no garbage to free.
@@ -101,16 +104,12 @@ impl Tx<'_> {
         // The commit may lock one more partition, for reference counts. Do not report that partition's version.
         let locked_count = self.parts.len();
         let wrote = self.commit_changes();
-        let (mut revealed, mut version) = (self.seen, Version(0));
-        let parts: &mut [Part<'_>] = &mut self.parts;
-        for (index, part) in parts.iter_mut().enumerate() {
+        let version = self.parts.iter().take(locked_count).next_back().map_or(Version(0), |part| part.guard.version());
+        let revealed = self.parts.iter().fold(self.seen, |revealed, part| revealed.max(part.guard.revealed));
+        for part in self.parts.used_mut() {
             if self.job_count != 0 {
                 part.guard.note_jobs();
             }
-            if index < locked_count {
-                version = part.guard.version();
-            }
-            revealed = revealed.max(part.guard.revealed);
             if part.guard.blobs.has_file_changes() {
                 self.keyspace.note_blob_file_changes(part.guard.revealed, part.guard.blobs.take_file_changes());
             }
@@ -129,7 +128,7 @@ impl Tx<'_> {
     /// Journals the changes. Returns whether there were any.
     #[inline(always)]
     pub(super) fn commit_changes(&mut self) -> bool {
-        if self.parts.iter().any(|part| part.guard.job_bodies.has_references()) {
+        if self.parts.used_mut().any(|part| part.guard.job_bodies.has_references()) {
             self.update_reference_counts();
         }
         let (journal, time) = (self.journal, self.expiry_cutoff);
@@ -144,30 +143,27 @@ impl Tx<'_> {
                 }
                 wrote
             }
-            Parts::Several(parts) => {
-                parts
-                    .iter_mut()
-                    .filter(|part| part.guard.job_bodies.has_unneeded())
-                    .for_each(|part| part.delete_unneeded(time));
-                let mut changed = parts.iter_mut().filter(|part| part.effect_count > 0);
-                match (changed.next(), changed.next()) {
-                    (None, _) => false,
-                    (Some(part), None) => {
-                        part.commit(journal, time);
-                        true
+            Parts::Several(_) => {
+                let mut changed_count = 0;
+                for part in self.parts.used_mut() {
+                    if part.guard.job_bodies.has_unneeded() {
+                        part.delete_unneeded(time);
                     }
-                    (Some(_), Some(_)) => {
-                        self.commit_many();
-                        true
-                    }
+                    changed_count += usize::from(part.effect_count > 0);
                 }
+                match changed_count {
+                    0 => {}
+                    1 => self.parts.changed_mut().for_each(|part| part.commit(journal, time)),
+                    _ => self.commit_many(),
+                }
+                changed_count > 0
             }
         }
     }
 
     fn commit_many(&mut self) {
-        self.parts.iter_mut().for_each(Part::attach_value);
-        let changed = || self.parts.iter().filter(|part| part.effect_count > 0);
+        self.parts.changed_mut().for_each(Part::attach_value);
+        let changed = || self.parts.changed();
         let first = changed().next().expect("several were counted");
         let head = first.head(RecordKind::MultiBatch, self.expiry_cutoff, self.journal.term());
         let body = batch::encode_several(changed().map(|part| Batch {
@@ -176,7 +172,7 @@ impl Tx<'_> {
             effects: &part.effects,
         }));
         let appended = append_or_stop(self.journal, &head, &body);
-        for part in self.parts.iter_mut().filter(|part| part.effect_count > 0) {
+        for part in self.parts.changed_mut() {
             part.finish(appended, body.len());
         }
     }
@@ -185,8 +181,7 @@ impl Tx<'_> {
     #[inline]
     fn recycle_buffer(&mut self) {
         const SPARE_BYTES_MAX: usize = 1 << 20;
-        let parts: &mut [Part<'_>] = &mut self.parts;
-        for part in parts.iter_mut().filter(|part| part.effect_count > 0) {
+        for part in self.parts.changed_mut() {
             let mut effects = part.take_changes();
             if effects.capacity() <= SPARE_BYTES_MAX {
                 effects.clear();

@@ -59,7 +59,7 @@ impl Tx<'_> {
     #[cold]
     pub(super) fn journal_notices(&mut self) -> Option<RecordId> {
         let notices = &self.rare.as_ref().filter(|rare| !rare.notices.is_empty())?.notices;
-        let first = self.parts.iter().find(|part| part.effect_count > 0)?;
+        let first = self.parts.changed().next()?;
         let record = RecordId { partition: first.guard.id(), version: first.guard.version().next() };
         let note = self.keyspace.listener()?.to_journal(record, self.interests, notices)?;
         self.add_receipt(&note);
@@ -159,7 +159,7 @@ impl Tx<'_> {
     pub(super) fn call_listener(&mut self, revealed: Position, record: Option<RecordId>) {
         let notices = self.rare.as_ref().map_or(&[][..], |rare| &rare.notices);
         let wants = self.interests.wants_changes();
-        let changed = self.parts.iter().filter(|part| wants && part.effect_count > 0);
+        let changed = self.parts.changed().filter(|_| wants);
         let changes: SmallVec<[&[u8]; 4]> = changed.map(|part| &part.effects[..]).collect();
         let flushes = self.flushes;
         if notices.is_empty() && changes.is_empty() && !(wants && flushes) {

@@ -46,7 +46,7 @@ impl Tx<'_> {
 
     /// The memory that the commit takes beyond the changes, and the capacity that their buffers add if the changes grow by `bytes`.
     pub fn commit_memory(&self, bytes: usize) -> (usize, usize) {
-        let buffers = || self.parts.iter().filter(|part| part.effect_count != 0).map(|part| &part.effects);
+        let buffers = || self.parts.changed().map(|part| &part.effects);
         let copied_bytes = if 1 < buffers().count() { self.changed_bytes() } else { 0 };
         let full = buffers().filter(|buffer| buffer.capacity() < buffer.len() + bytes);
         (copied_bytes, full.map(Vec::capacity).max().unwrap_or(0))
@@ -124,7 +124,7 @@ impl Tx<'_> {
     }
 
     fn evict_pages(&mut self, mut bytes: usize) {
-        self.parts.iter_mut().for_each(|part| part.guard.release_saved_pages());
+        self.parts.all_mut().for_each(|part| part.guard.release_saved_pages());
         let Eviction { mut part, mut cursor, .. } = std::mem::take(&mut self.rare().eviction);
         // The first round of the clock only clears the marks of the used pages.
         let mut left_count = 2 * self.parts.len() + 1;

@@ -80,9 +80,9 @@ impl<'a> Tx<'a> {
     }
 
     /// Bytes of all changes so far, as the record will hold them.
+    #[inline]
     pub fn changed_bytes(&self) -> usize {
-        let bytes_of = |part: &Part<'_>| part.effects.len() + part.detached.as_ref().map_or(0, |value| value.len());
-        self.parts.iter().map(bytes_of).sum()
+        self.parts.totals().changed_bytes
     }
 
     /// The journal's durable frontier.

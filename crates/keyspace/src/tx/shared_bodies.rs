@@ -86,7 +86,7 @@ impl Tx<'_> {
     #[cold]
     pub(super) fn update_reference_counts(&mut self) {
         let mut changes = BTreeMap::<(u8, SharedBodyId), i64>::new();
-        for (db, id, change) in self.parts.iter_mut().flat_map(|part| part.guard.job_bodies.take_references()) {
+        for (db, id, change) in self.parts.used_mut().flat_map(|part| part.guard.job_bodies.take_references()) {
             *changes.entry((db, id)).or_default() += change;
         }
         let part = self.lock_last_partition();
