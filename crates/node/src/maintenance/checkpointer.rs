@@ -47,20 +47,29 @@ const RETRY_FACTOR: u32 = 100;
 /// The same factor for cycles that would free space on a full disk.
 const RECLAIM_FACTOR: u32 = 10;
 
-/// After this many polls without a write, the node is idle and a checkpoint disturbs no client. A tail of
-/// `QUIET_TAIL_BYTES` then justifies one, because it makes the next start faster. If the last cycle wrote much, the
-/// tail must be proportionally larger.
+/// After this many polls without a write, the node is idle and a checkpoint disturbs no client.
 const QUIET_POLLS: u32 = 10;
-const QUIET_WRITTEN_DIVISOR: u64 = 16;
+/// An idle node's checkpoint only makes a start after a crash faster. So the tail must be this many times what a cycle writes again
+/// whether it has changed or not, and this part of the keys that it scans.
+const QUIET_REWRITTEN_FACTOR: u64 = 4;
+const QUIET_SCANNED_DIVISOR: u64 = 16;
+
+/// A start that has replayed more is followed by a cycle.
+const LONG_REPLAY_BYTES: u64 = 4 << 20;
 
 /// Under load, a cycle starts when merges have replaced this part of the key files.
 const REPLACED_DIVISOR: u64 = 4;
+/// Smaller replaced key files never justify a cycle.
+const REPLACED_BYTES_MIN: u64 = 4 << 20;
 
 /// The size of a cycle's work.
 #[derive(Clone, Copy, Default)]
+#[expect(clippy::struct_field_names, reason = "a size is named with its unit")]
 struct Written {
-    /// The size of the roots, and of the key files of the keys in memory, which a cycle scans.
-    file_bytes: u64,
+    /// The size of the roots, which every cycle writes whole.
+    root_bytes: u64,
+    /// The size of the key files of the keys in memory, which a cycle scans.
+    scanned_bytes: u64,
     /// Bytes of values appended to the journal. They are after the cycle's start, so they are part of the tail.
     journaled_bytes: u64,
 }
@@ -69,12 +78,13 @@ impl Written {
     /// The size of the tail at which the next cycle starts. It is at least the size of the checkpoints; otherwise
     /// scanning the keys would cost more than the commands do. Bytes that this cycle added to the tail do not count.
     fn tail_bytes_due(self, tail_bytes_min: u64) -> u64 {
-        self.journaled_bytes + tail_bytes_min.max(self.file_bytes + self.journaled_bytes)
+        self.journaled_bytes + tail_bytes_min.max(self.root_bytes + self.scanned_bytes + self.journaled_bytes)
     }
 
     /// As [`Written::tail_bytes_due`], when there are no writes.
     fn tail_bytes_due_quiet(self) -> u64 {
-        self.journaled_bytes + QUIET_TAIL_BYTES.max((self.file_bytes + self.journaled_bytes) / QUIET_WRITTEN_DIVISOR)
+        let for_writing = QUIET_REWRITTEN_FACTOR * (self.root_bytes + self.journaled_bytes);
+        self.journaled_bytes + QUIET_TAIL_BYTES.max(for_writing).max(self.scanned_bytes / QUIET_SCANNED_DIVISOR)
     }
 }
 
@@ -102,9 +112,9 @@ impl Housekeeper {
             _ => 0,
         };
         let is_more_than = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed) < tail_bytes;
-        let is_early = self.quiet_polls == QUIET_POLLS || node.would_replay_again();
         let is_due = is_more_than(&node.checkpoints.tail_bytes_due)
-            || (is_early && is_more_than(&node.checkpoints.tail_bytes_due_quiet));
+            || (self.quiet_polls == QUIET_POLLS && is_more_than(&node.checkpoints.tail_bytes_due_quiet))
+            || node.would_replay_again(tail_bytes);
         let is_scrubbing = self.scrubber.turn(node);
         node.repair_turn();
         let step = self.compactor.turn(node);
@@ -232,8 +242,8 @@ impl Node {
 
     /// Whether the start has replayed a long tail that no cycle has shortened since. A cycle then follows even under load, because the
     /// next crash would repeat that replay. A failed cycle is retried as any other.
-    fn would_replay_again(&self) -> bool {
-        QUIET_TAIL_BYTES < self.recovered.bytes
+    fn would_replay_again(&self, tail_bytes: u64) -> bool {
+        LONG_REPLAY_BYTES < self.recovered.bytes.min(tail_bytes)
             && self.counters.checkpoints.load(Ordering::Relaxed) == 0
             && self.is_loaded()
             && !self.checkpoint_failed()
@@ -250,7 +260,7 @@ impl Node {
         let replaced_bytes = self.key_store().counters.replaced_bytes.load(Ordering::Relaxed);
         let are_many =
             || (self.listed_key_bytes() / REPLACED_DIVISOR).max(self.checkpoints.tail_bytes_min / 4) < replaced_bytes;
-        QUIET_TAIL_BYTES < replaced_bytes
+        REPLACED_BYTES_MIN < replaced_bytes
             && !self.checkpoint_failed()
             && (is_quiet || are_many() || 0 < self.lacking_disk_bytes())
     }
@@ -398,7 +408,8 @@ impl Node {
             self.disk.remove(crate::directory::salvaged::SALVAGED_PATH)?;
         }
         let written = Written {
-            file_bytes: drafts.iter().map(|draft| draft.root_bytes + draft.scanned_bytes).sum(),
+            root_bytes: drafts.iter().map(|draft| draft.root_bytes).sum(),
+            scanned_bytes: drafts.iter().map(|draft| draft.scanned_bytes).sum(),
             journaled_bytes: drafts.iter().map(|draft| draft.journaled_bytes).sum(),
         };
         let key_files = drafts.iter().flat_map(|draft| &draft.key_files).map(|file| file.listed.bytes);
@@ -563,14 +574,26 @@ mod tests {
 
     #[test]
     fn one_cycle_follows_a_long_replay_even_under_load() {
-        for (replayed_bytes, expected_count) in [(QUIET_TAIL_BYTES / 4, 0), (QUIET_TAIL_BYTES * 5 / 4, 1)] {
+        for (replayed_bytes, expected_count) in [(LONG_REPLAY_BYTES / 4, 0), (LONG_REPLAY_BYTES * 5 / 4, 1)] {
             let disk = SimDisk::new();
             let crashed = open(&disk);
             write_under_load(&crashed, replayed_bytes);
             let node = open(&SimDisk::holding(disk.content()));
             assert!(replayed_bytes <= node.recovered.bytes);
-            write_under_load(&node, 2 * QUIET_TAIL_BYTES);
+            write_under_load(&node, 2 * LONG_REPLAY_BYTES);
             assert_eq!(node.counters.checkpoints.load(Ordering::Relaxed), expected_count);
+        }
+    }
+
+    #[test]
+    fn the_checkpoints_of_an_idle_node_rewrite_at_most_a_quarter_of_what_clients_wrote() {
+        for bytes in [0, 1 << 20, 30 << 20, 1 << 30] {
+            for written in [
+                Written { root_bytes: bytes, ..Written::default() },
+                Written { journaled_bytes: bytes, ..Written::default() },
+            ] {
+                assert!(4 * bytes <= written.tail_bytes_due_quiet() - written.journaled_bytes, "{bytes}");
+            }
         }
     }
 

@@ -14,7 +14,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
 
-pub(crate) const QUIET_TAIL_BYTES: u64 = 4 << 20;
+/// An idle node leaves a tail of this size alone, because a restart replays it in about a second.
+pub(crate) const QUIET_TAIL_BYTES: u64 = 64 << 20;
 
 /// The state of the checkpoints on disk, and when the next cycle is due.
 pub(crate) struct Checkpoints {
