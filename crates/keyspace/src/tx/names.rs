@@ -14,13 +14,13 @@ use values::effect::name_block::{put_blob_files, put_block_cut, put_block_put, p
 use values::name_block::NameBlock;
 use values::value::{Kind, Value};
 
-/// A longer block is split in two.
-const BLOCK_BYTES_MAX: usize = 32 << 10;
+/// A longer block is split in two. A change of a spilled block reads and writes all of it, and each block keeps a key in memory.
+const BLOCK_BYTES_MAX: usize = 12 << 10;
 /// A shorter block is joined with the next one, if both together are not longer than `JOINED_BYTES_MAX`.
-const BLOCK_BYTES_MIN: usize = 8 << 10;
-const JOINED_BYTES_MAX: usize = 24 << 10;
+const BLOCK_BYTES_MIN: usize = 3 << 10;
+const JOINED_BYTES_MAX: usize = 9 << 10;
 /// Spilled blocks that a walk asks for at once.
-const FETCHED_BLOCKS_MAX: usize = 16;
+const FETCHED_BLOCKS_MAX: usize = 32;
 /// Blocks that stay in memory when a walk reads them under its locks.
 const WALKED_BYTES_MAX: usize = 8 << 20;
 
