@@ -211,8 +211,11 @@ fn is_allocation_failure(text: &[u8]) -> bool {
 }
 
 fn is_of_memory(error: &Error) -> bool {
-    let text = native::text_of(error);
-    is_allocation_failure(text.as_bytes()) || text.ends_with(crate::limits::TOO_LARGE)
+    is_lack_of_memory(native::text_of(error).as_bytes())
+}
+
+fn is_lack_of_memory(text: &[u8]) -> bool {
+    is_allocation_failure(text) || text.ends_with(crate::limits::TOO_LARGE.as_bytes())
 }
 
 fn stopped() -> Error {
@@ -523,11 +526,12 @@ impl Engine {
             return Ok(Outcome { is_error: true, is_raised: true, was_counted: false, has_lacked_memory: false });
         };
         let text: Value = error.raw_get(&self.names.err)?;
-        self.shared.note_error(&text);
         let mut text = match text {
             Value::Nil => b"ERR unknown error".to_vec(),
             text => native::bytes_of_value(&text),
         };
+        let is_of_memory = is_lack_of_memory(text.strip_prefix(b"ERR ").unwrap_or(&text));
+        self.shared.has_lacked_memory.update(|has_lacked| has_lacked || is_of_memory);
         let (source, line): (Value, Value) = (error.raw_get(&self.names.source)?, error.raw_get(&self.names.line)?);
         if let (Value::String(source), Value::Integer(line)) = (&source, &line) {
             text.extend_from_slice(b" script: ");

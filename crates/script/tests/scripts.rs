@@ -230,6 +230,18 @@ fn errors_say_what_and_where() {
     assert_eq!(outcome, Ok(Outcome { is_error: true, is_raised: false, was_counted: false, has_lacked_memory: false }));
 }
 
+/// Such a script aborts, as it does if Lua itself lacks memory.
+#[test]
+fn a_conversion_that_ends_a_script_for_its_size_is_a_lack_of_memory() {
+    for body in [
+        "local j = cjson.new() j.encode_sparse_array(false, 0) return j.encode({[2^50] = 1})",
+        "error('not enough memory', 0)",
+    ] {
+        let (outcome, _) = Bench::new().run(body, 0);
+        assert!(outcome.is_ok_and(|outcome| outcome.is_error && outcome.has_lacked_memory), "{body}");
+    }
+}
+
 /// The call of a function that a script ends with is no less a line of the script.
 #[test]
 fn errors_of_what_is_returned_say_where() {
