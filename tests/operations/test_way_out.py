@@ -251,3 +251,20 @@ def test_a_bad_line_stops_the_import_before_it_changes_anything(tmp_path, bad):
     done = run_larder("import", tmp_path / "keys.json", "--data-dir", tmp_path / "data")
     assert done.returncode == 1 and "in line 2" in done.stderr
     assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize(
+    ("member", "bad"),
+    [
+        ("db", {"key": "k", "type": "string", "value": "v"}),
+        ("key", {"db": 0, "key": 1, "type": "string", "value": "v"}),
+        ("value", {"db": 0, "key": "k", "type": "list", "value": [1]}),
+        ("expires_ms", {"db": 0, "key": "k", "type": "string", "value": "v", "expires_ms": "soon"}),
+        ("groups", {"db": 0, "key": "k", "type": "stream", "value": {"entries": []}}),
+        ("priority", {"db": 0, "key": "q", "type": "job", "value": {"body": "b", "priority": "high"}}),
+    ],
+)
+def test_the_error_for_a_bad_line_names_the_member(tmp_path, member, bad):
+    (tmp_path / "keys.json").write_text(json.dumps(bad) + "\n")
+    done = run_larder("import", tmp_path / "keys.json", "--data-dir", tmp_path / "data")
+    assert f"in line 1, in `{member}`;" in done.stderr
