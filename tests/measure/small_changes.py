@@ -93,13 +93,18 @@ def send(server: Server, commands: Iterable[Command], batch: int) -> None:
             assert not refused, refused[0]
 
 
-def settle(server: Server) -> int:
-    """Compacts, and returns the bytes written once the server is idle."""
-    server.call("COMPACT")
+def await_idle(server: Server) -> int:
+    """Returns the bytes written once the server is idle."""
     before = -MIB
     while before + 64 * KIB < (before := written_bytes(server)):
         time.sleep(QUIET_SECONDS)
     return before
+
+
+def settle(server: Server) -> int:
+    """Compacts, and returns the bytes written once the server is idle."""
+    server.call("COMPACT")
+    return await_idle(server)
 
 
 def measure(server: Server, load: Load) -> tuple[int, int]:
