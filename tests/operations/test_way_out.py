@@ -253,6 +253,14 @@ def test_a_bad_line_stops_the_import_before_it_changes_anything(tmp_path, bad):
     assert not (tmp_path / "data").exists()
 
 
+def test_a_line_that_begins_with_its_key_is_not_taken_for_an_export_of_hustdb(start_server, tmp_path):
+    file, target = tmp_path / "keys.json", start_server(start=False)
+    file.write_text('{"key":"user","db":0,"type":"string","value":"v"}\n')
+    assert run_larder("import", file, "--data-dir", target.dir).returncode == 0
+    target.start()
+    assert target.call("GET", "user") == b"v"
+
+
 @pytest.mark.parametrize(
     ("member", "bad"),
     [

@@ -15,13 +15,16 @@ use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 use wire::args::Ranges;
 
-/// How such a file begins.
-pub(super) const HEAD: &[u8] = b"{\"key\":";
+/// Whether a file with this beginning is such an export. An edited line of `larder export` can begin with its key, too.
+pub(super) fn is_export(head: &[u8]) -> bool {
+    let has = |member: &[u8]| head.windows(member.len()).any(|window| window == member);
+    head.starts_with(b"{\"key\":") && !has(b"\"db\":") && !has(b"\"type\":") && !has(b"\"value\":")
+}
 
 /// The exported files with values in a directory, sorted.
 pub(super) fn files_in(paths: &[PathBuf]) -> Vec<PathBuf> {
-    let is_export = |path: &&PathBuf| Path::new(path).to_string_lossy().ends_with(".kv.data");
-    paths.iter().filter(is_export).cloned().collect()
+    let has_values = |path: &&PathBuf| Path::new(path).to_string_lossy().ends_with(".kv.data");
+    paths.iter().filter(has_values).cloned().collect()
 }
 
 /// The command for each item. An error says what is wrong with the file.
@@ -47,6 +50,9 @@ pub(super) fn commands(file: impl Read) -> impl Iterator<Item = Result<Ranges, S
 
 /// The arguments of the command that stores an item; empty if the item has expired.
 fn command(item: &Value, now_seconds: i64) -> Result<Vec<Vec<u8>>, &'static str> {
+    if !item["type"].is_null() {
+        return Err("a line of `larder export` that does not begin with `db`");
+    }
     let text = |name: &str| item[name].as_str().unwrap_or_default().as_bytes();
     let (key, tb) = (base64::decode(text("key")).ok_or("a key that is not base64")?, text("tb").to_vec());
     let ttl = match item["ttl"].as_i64() {

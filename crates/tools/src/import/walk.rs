@@ -20,8 +20,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use wire::args::Args;
 
-/// Bytes at the start of a file that identify it. An error message shows them.
-const HEAD_BYTES: u64 = 16;
+/// Bytes at the start of a file that identify it, and those that an error message shows.
+const HEAD_BYTES: u64 = 4096;
+const SHOWN_BYTES: usize = 16;
 
 /// Receives the items of a source in order.
 pub(super) trait Visitor {
@@ -78,7 +79,7 @@ fn file(part: &Part, progress: &Progress, visitor: &mut dyn Visitor) -> Result<(
     let mut text_head = Vec::new();
     // The head may end in the middle of a character, or be no text.
     _ = text_file::stream(&head[..]).and_then(|mut text| text.read_to_end(&mut text_head));
-    if text_head.starts_with(hustdb_export::HEAD) {
+    if hustdb_export::is_export(&text_head) {
         return hustdb_export::commands(text_file::stream(file).map_err(unreadable)?)
             .try_for_each(|command| visitor.command(command.map_err(|what| failure(part, what))?.args(b"")));
     }
@@ -129,7 +130,7 @@ fn unknown_format(head: &[u8]) -> Option<String> {
         [b'V', b'C', b'S', ..] => {
             "Valkey compressed the whole file, set its rdbcompression to lzf and save again".to_owned()
         }
-        _ => format!("it begins with \"{}\"", head.escape_ascii()),
+        _ => format!("it begins with \"{}\"", head[..head.len().min(SHOWN_BYTES)].escape_ascii()),
     };
     Some(format!(
         "is neither an RDB file (dump.rdb), which begins with REDIS or VALKEY, nor an append-only file, which begins \
