@@ -126,7 +126,7 @@ fn spilled_blocks_are_asked_for_together() {
     let (mut spare, ids) = (Vec::new(), [world.keyspace.partition_of(BUCKET)]);
     let mut tx = Tx::begin(&world.keyspace, &world.journal, &ids, begin, &mut spare);
     assert_eq!(tx.walk_blobs(BLOBS, b"", |_, _| Walk::On), Err(Stop::Spilled));
-    assert_eq!(tx.take_spilled().len(), 16);
+    assert_eq!(tx.take_spilled().len(), 32);
 }
 
 #[test]
