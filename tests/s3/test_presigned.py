@@ -2,6 +2,7 @@
 
 import io
 import tarfile
+import time
 from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 import botocore.session
@@ -147,6 +148,22 @@ def test_a_version_2_url_takes_unsigned_options_that_need_no_permission(server):
     assert (reply.body, reply.headers["cache-control"]) == (b"sec", "no-cache")
     listing = presign(server, "s3", "GET", "/box")
     assert b"<KeyCount>1<" in send(server, "GET", f"{listing}&list-type=2&prefix=b&delimiter=/&max-keys=5").body
+
+
+@pytest.mark.parametrize("operation", ["object_retention", "object_legal_hold"])
+@pytest.mark.parametrize("method", ["get", "put"])
+def test_version_2_signs_a_lock_as_it_signs_the_object(server, monkeypatch, method, operation):
+    """This is a limit of the protocol: a server that refused the shortened URL would refuse the ordinary one."""
+    now = time.time()
+    monkeypatch.setattr(time, "time", lambda: now)
+    parameter = operation.removeprefix("object_").replace("_", "-")
+    for version in SIGNERS:
+        s3 = server.client(config={"signature_version": version})
+        for_lock, ordinary = (s3.generate_presigned_url(f"{method}_{name}", OBJECT) for name in (operation, "object"))
+        shortened = without(for_lock, parameter)
+        assert shortened != for_lock
+        assert (shortened == ordinary) == (version == "s3")
+        assert send(server, method.upper(), shortened).status == (200 if version == "s3" else 403)
 
 
 def test_a_url_for_a_listing_reveals_no_tags(server):
