@@ -169,8 +169,13 @@ impl<'s> Session<'s> {
         self.end_transaction();
     }
 
-    pub(super) fn is_in_transaction(&self) -> bool {
-        self.is_in_transaction
+    /// Fails if the input has left a transaction open, whose commands the server now discards.
+    pub fn end_input(&self) -> Result<(), Error> {
+        if self.is_in_transaction {
+            let why = "the input has ended before EXEC, so the commands after MULTI have not run";
+            return Err(Error::Input(why.to_owned()));
+        }
+        Ok(())
     }
 
     fn end_transaction(&mut self) {
@@ -305,7 +310,8 @@ impl<'s> Session<'s> {
                 (self.db, self.uses_resp3) = (0, false);
                 self.end_transaction();
             }
-            (b"quit", _) => self.disconnect(),
+            // An open transaction stays noted, so that it is reported.
+            (b"quit", _) => self.connection = None,
             _ => {}
         }
     }
