@@ -1,14 +1,19 @@
 """The hustdb and hustcache APIs. Requests are written as in hustdb's documentation."""
 
 import base64
+import itertools
 import json
+import threading
 import time
 import zlib
 
 import pytest
 
-from tests.harness import encode, wait_until
+from tests.harness import Background, encode, wait_until
 from tests.harness.compat import Api, request
+
+# Smaller tables would spill without pages.
+PAGED_COUNT = 6000
 
 
 @pytest.fixture
@@ -149,6 +154,14 @@ def fill_one_file(start_server, flags, count):
     return server, Api(server.http_port, "/hustdb/"), sorted((tb, name) for tb in ("", "h", "s", "z") for name in names)
 
 
+def page_tables(server):
+    server.call("CONFIG", "SET", "maxmemory", 1)
+    wait_until(lambda: all(server.call("MEMORY", "USAGE", tb) < 30_000 for tb in "hsz"), "the tables are paged")
+    server.call("CONFIG", "SET", "maxmemory", 0)
+    cursors = [int(server.call(f"{tb}SCAN", tb, 0, "COUNT", 1)[0]) for tb in "hsz"]
+    assert [cursor >> 40 for cursor in cursors] == [1, 1, 1], "this bit marks a cursor of pages"
+
+
 def items_of(db, query):
     items = json.loads(db.check(f"keys?file=0&noval=false&{query}", 200))
     return [(item.get("tb", ""), base64.b64decode(item["key"]).decode()) for item in items]
@@ -156,11 +169,9 @@ def items_of(db, query):
 
 @pytest.mark.parametrize("is_paged", [False, True])
 def test_keys_continues_after_the_previous_page(start_server, is_paged):
-    server, db, expected = fill_one_file(start_server, "", 2000)
+    server, db, expected = fill_one_file(start_server, "", PAGED_COUNT)
     if is_paged:
-        server.call("CONFIG", "SET", "maxmemory", 1)
-        wait_until(lambda: all(server.call("MEMORY", "USAGE", tb) < 30_000 for tb in "hsz"), "the tables are paged")
-        server.call("CONFIG", "SET", "maxmemory", 0)
+        page_tables(server)
     found = []
     while page := items_of(db, f"offset={len(found)}&size=700"):
         found += page
@@ -168,6 +179,91 @@ def test_keys_continues_after_the_previous_page(start_server, is_paged):
         tb, name = page[-1]
         assert server.call(*{"": ["DEL"], "h": ["HDEL", tb], "s": ["SREM", tb], "z": ["ZREM", tb]}[tb], name) == 1
     assert sorted(found) == expected
+
+
+@pytest.mark.parametrize("table", ["h", "s", "z"])
+def test_keys_has_each_item_once_although_its_table_is_paged_meanwhile(start_server, table):
+    server, db, expected = fill_one_file(start_server, "", PAGED_COUNT)
+    found, is_paged = [], False
+    while page := items_of(db, f"offset={len(found)}&size=300"):
+        found += page
+        if not is_paged and sum(tb == table for tb, _ in found) >= 600:
+            page_tables(server)
+            is_paged = True
+    assert is_paged and sorted(found) == expected
+
+
+@pytest.mark.parametrize("listing", ["hkeys?tb=h", "smembers?tb=s"])
+def test_a_table_has_each_element_once_although_it_is_paged_meanwhile(start_server, listing):
+    server, db, expected = fill_one_file(start_server, "", PAGED_COUNT)
+    found = []
+    while page := json.loads(db.check(f"{listing}&offset={len(found)}&size=300", 200)):
+        found += [base64.b64decode(item["key"]).decode() for item in page]
+        if len(found) == 900:
+            page_tables(server)
+    assert sorted(found) == [name for tb, name in expected if tb == listing[-1]]
+
+
+def test_a_cursor_from_pages_misses_nothing_in_memory(start_server):
+    """The table is written anew, so that it is in memory again, as it can be on the next leader."""
+    server, _, expected = fill_one_file(start_server, "", PAGED_COUNT)
+    fields, found, cursor = server.call("HGETALL", "h"), [], b""
+    for step in itertools.count():
+        status, *items = server.call("HUSTDB", "ELEMENTS", "h", "H", 0, 300, 0, 1024, "NAMES", "AFTER", cursor)
+        assert status == 200
+        if not items:
+            break
+        found, cursor = found + [item[0].decode() for item in items], items[-1][6]
+        if step == 1:
+            page_tables(server)
+        elif step == 3:
+            server.call("DEL", "h")
+            server.call("HSET", "h", *fields)
+    assert sorted(set(found)) == [name for tb, name in expected if tb == "h"]
+    assert not set(found[:600]) & set(found[600:])
+
+
+@pytest.mark.parametrize("is_paged", [False, True])
+def test_keys_has_each_member_once_although_scores_change(start_server, is_paged):
+    server, db, expected = fill_one_file(start_server, "", PAGED_COUNT)
+    if is_paged:
+        page_tables(server)
+    found = []
+    while page := items_of(db, f"offset={len(found)}&size=700"):
+        found += page
+        last = server.call("ZRANGE", "z", -50, -1)
+        server.call("ZADD", "z", *(word for name in last for word in (-len(found), name)))
+    assert sorted(found) == expected
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("flags", ["", "--maxmemory 16mb"], ids=["resident", "paged"])
+def test_a_large_sorted_set_is_exported_whole_and_in_order_although_scores_change(start_server, flags):
+    server = start_server(flags, http=True)
+    db, has_ended = Api(server.http_port, "/hustdb/"), threading.Event()
+    # More than the 64 MiB that are read at one moment.
+    names = [f"{number:06}".encode().ljust(2000, b"x") for number in range(36_000)]
+    scores = ["-inf", -1e30, -2.5, "-0", 0, 0.1, 7, 10, "inf"]
+    for first in range(0, len(names), 1000):
+        pairs = zip(itertools.cycle(scores), names[first : first + 1000])
+        assert server.call("ZADD", "z", *itertools.chain(*pairs)) == 1000
+
+    def move_members():
+        with server.connect() as client:
+            while not has_ended.wait(0.002):
+                assert client.call("ZADD", "z", -5, *client.call("ZRANGE", "z", -1, -1)) == 0
+
+    mover = Background(move_members)
+    try:
+        db.check("export?tb=z", 200)
+    finally:
+        has_ended.set()
+        mover.result()
+    pages = (db.check(f"zrangebyrank?tb=z&async=true&offset={at}&size=1000", 200) for at in range(0, 37_000, 1000))
+    found = [(float(item["val"]), base64.b64decode(item["key"])[:6]) for page in pages for item in json.loads(page)]
+    assert len(found) == len(names)
+    assert {name for _, name in found} == {name[:6] for name in names}
+    assert found == sorted(found)
 
 
 def test_keys_counts_for_a_client_that_deletes_items(start_server):

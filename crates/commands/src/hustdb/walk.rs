@@ -15,9 +15,11 @@
 //! Deliberately not here: JSON and snapshots (the HTTP API).
 //!
 //! Invariant: a walk has the stored order of partitions, databases, keys and elements. The order does not change while
-//! nothing is written. Sorted sets are in the order of scores.
+//! nothing is written. Sorted sets are in the order of scores, unless the cursor asks for that of names.
 
-use super::cursor::{Cursor, Element, Start, order_of, rank_after};
+pub use super::cursor::FIRST_BY_NAME;
+
+use super::cursor::{Cursor, Element, Order, Start, order_of, place_of, rank_after, scan_cursor_at};
 use crate::hustdb::{DBS, DONE, NO_TABLE, Place, READ, REFUSED, is_table, place, score_text, version_of_revision};
 use base::number::format_i64;
 use base::{PartitionId, TimeMs};
@@ -38,6 +40,7 @@ use keyspace::{Kind, Partition, Share, Spilled, Value};
 use std::ops::{ControlFlow, Range};
 use values::databases::annotations_db;
 use values::error::ReadError;
+use values::sorted_set::Scored;
 use wire::reply::Reply;
 
 /// Number of files.
@@ -135,6 +138,7 @@ struct Page {
     after: Option<Cursor>,
     /// The last item, if a cursor was requested.
     last: Option<Cursor>,
+    order: Order,
     is_stale: bool,
     /// The memory of the items. That of a small one is several times its text.
     memory_bytes: usize,
@@ -147,7 +151,9 @@ impl Page {
     /// Applies the argument of AFTER.
     fn begin_after(&mut self, cursor: &[u8], share: Share) -> Result<(), Error> {
         self.last = Some(Cursor::default());
-        match Cursor::decode(cursor, share).map_err(|_| Error::text("ERR invalid cursor"))? {
+        let (start, order) = Cursor::decode(cursor, share).map_err(|_| Error::text("ERR invalid cursor"))?;
+        self.order = order;
+        match start {
             Start::First => {}
             Start::After(cursor) => self.after = Some(cursor),
             Start::End => self.count = 0,
@@ -227,6 +233,7 @@ fn page_args(call: &Call<'_>, from: usize) -> Result<Option<Page>, Error> {
         bytes: 0,
         after: None,
         last: None,
+        order: Order::Scores,
         is_stale: false,
         memory_bytes: 0,
         growth: Growth::default(),
@@ -251,7 +258,7 @@ fn reply_page(call: &mut Call<'_>, page: &Page) -> Result<Flow, Error> {
     let is_partial = page.file.is_some() && call.session.expected_share.is_some();
     call.reply.array(page.items.len() + 1 + usize::from(is_partial));
     call.reply.integer(DONE);
-    let cursor = page.last.as_ref().map(|last| last.encode(call.tx.keyspace().share()));
+    let cursor = page.last.as_ref().map(|last| last.encode(call.tx.keyspace().share(), page.order));
     for (index, item) in page.items.iter().enumerate() {
         put_item(&mut call.reply, item, cursor.as_deref().filter(|_| index + 1 == page.items.len()));
     }
@@ -601,24 +608,25 @@ impl Page {
         });
         let table = self.file.map(|_| (entry.key().to_vec(), letter(entry.kind())));
         let (mut ranks, is_paged) = (ranks_of(value, self.scores), value.is_paged());
+        let order = if entry.kind() == Kind::SortedSet { self.order } else { Order::Names };
         match (after, value) {
-            (None, _) => {}
-            (Some(after), Value::SortedSet(set)) => ranks.start = rank_after(set, after),
-            (Some(after), _) => {
-                self.is_stale |= after.is_paged != is_paged;
-                ranks.start = value.paged_rank_after(&after.name).unwrap_or(0);
-            }
+            (Some(after), Value::SortedSet(set)) if order == Order::Scores => ranks.start = rank_after(set, after),
+            (Some(after), _) if after.is_paged => ranks.start = value.paged_rank_after(&after.name).unwrap_or(0),
+            _ => {}
         }
-        let is_by_hash = self.last.is_some() && !is_paged && entry.kind() != Kind::SortedSet;
-        let (count, mut last_score) = (self.items.len(), 0.0);
+        let passed_place = after.filter(|_| order == Order::Names).map_or(0, Element::passed_place);
+        let has_begun_again = is_paged && 0 < passed_place;
+        let is_by_hash = self.last.is_some() && !is_paged && order == Order::Names;
+        let (count, mut last_score) = (self.items.len(), 0.0_f64);
         let has_all_names = entry.kind() == Kind::SortedSet || self.has_all_buckets();
         // In a paged table, the offset counts expired elements too, so that those before it need not be read.
-        if is_paged && has_all_names {
+        if is_paged && has_all_names && !has_begun_again {
             let skipped = self.skip.min(ranks.len());
             (ranks.start, self.skip) = (ranks.start + skipped, self.skip - skipped);
         }
         let each = |name: &[u8], value: Worth<'_>, expires: Option<TimeMs>| {
-            if !has_all_names && !self.has(name) {
+            let is_passed = has_begun_again && place_of(name) <= passed_place;
+            if is_passed || (!has_all_names && !self.has(name)) {
                 return self.is_full();
             }
             let element = known.filter(|_| !is_paged || self.skip == 0).and_then(|known| known.get(name));
@@ -643,11 +651,12 @@ impl Page {
             self.is_full()
         };
         if is_by_hash {
-            each_by_hash(value, after.map(|after| order_of(&after.name)), each);
+            each_by_hash(value, passed_place, each);
         } else {
-            each_element(value, ranks, each);
+            each_element(value, ranks, order, each);
         }
-        self.items[count..].last().map(|item| Element { is_paged, score: last_score, name: item.name.clone() })
+        let mark = if order == Order::Scores { last_score.to_bits() } else { passed_place };
+        self.items[count..].last().map(|item| Element { is_paged, mark, name: item.name.clone() })
     }
 }
 
@@ -673,7 +682,12 @@ fn ranks_of(value: &Value, scores: Option<(f64, f64)>) -> Range<usize> {
 }
 
 /// Calls `each` with the name, value and expiry time of each element with these ranks, until it returns true.
-fn each_element(value: &Value, ranks: Range<usize>, mut each: impl FnMut(&[u8], Worth<'_>, Option<TimeMs>) -> bool) {
+fn each_element(
+    value: &Value,
+    ranks: Range<usize>,
+    order: Order,
+    mut each: impl FnMut(&[u8], Worth<'_>, Option<TimeMs>) -> bool,
+) {
     let flow = |is_done| if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
     // It does not matter whether the visit ended early.
     let _ = match value {
@@ -681,28 +695,31 @@ fn each_element(value: &Value, ranks: Range<usize>, mut each: impl FnMut(&[u8], 
             hash.visit(ranks.start, |field| flow(each(field.name, Worth::Bytes(field.value), field.expires)))
         }
         Value::Set(set) => set.visit(ranks.start, |member| flow(each(member, Worth::Nothing, None))),
-        Value::SortedSet(set) => set.visit(ranks, |scored| flow(each(scored.member, Worth::Score(scored.score), None))),
+        Value::SortedSet(set) => {
+            let visit = |scored: Scored<'_>| flow(each(scored.member, Worth::Score(scored.score), None));
+            match set.paged() {
+                Some(paged) if order == Order::Names => paged.visit_by_name(ranks.start, visit),
+                _ => set.visit(ranks, visit),
+            }
+        }
         _ => ControlFlow::Continue(()),
     };
 }
 
-/// As [`each_element`], for the elements of an unpaged hash or set that follow `after` in the order of [`order_of`].
-fn each_by_hash(
-    value: &Value,
-    after: Option<(u64, &[u8])>,
-    mut each: impl FnMut(&[u8], Worth<'_>, Option<TimeMs>) -> bool,
-) {
-    let (mut cursor, mut names) = (after.map_or(0, |(cursor, _)| cursor), Vec::new());
+/// As [`each_element`], for the elements of an unpaged table that follow `passed_place`, in the order of [`place_of`].
+fn each_by_hash(value: &Value, passed_place: u64, mut each: impl FnMut(&[u8], Worth<'_>, Option<TimeMs>) -> bool) {
+    let (mut cursor, mut names) = (scan_cursor_at(passed_place), Vec::new());
     loop {
         let mut add = |name: &[u8]| {
-            let order = order_of(name);
-            if after < Some(order) {
-                names.push((order.0, name.to_vec()));
+            let place = place_of(name);
+            if passed_place < place {
+                names.push((place, name.to_vec()));
             }
         };
         cursor = match value {
             Value::Hash(hash) => hash.scan(cursor, 1, |field| add(field.name)),
             Value::Set(set) => set.scan(cursor, 1, |member| add(&member)),
+            Value::SortedSet(set) => set.scan(cursor, 1, |scored| add(scored.member)),
             _ => 0,
         };
         names.sort_unstable();
@@ -710,6 +727,7 @@ fn each_by_hash(
             Value::Hash(hash) => {
                 hash.get(&name).is_some_and(|field| each(&name, Worth::Bytes(field.value), field.expires))
             }
+            Value::SortedSet(set) => set.score(&name).is_some_and(|score| each(&name, Worth::Score(score), None)),
             _ => each(&name, Worth::Nothing, None),
         });
         if is_done || cursor == 0 {
@@ -723,7 +741,7 @@ fn measure(entry: &EntryRef<'_>) -> Option<(i64, i64)> {
     let Stored::Boxed(value) = entry.stored() else { return None };
     let (count, bytes) = value.paged_size().unwrap_or_else(|| {
         let (ranks, mut bytes) = (ranks_of(value, None), 0);
-        each_element(value, ranks.clone(), |name, value, _| {
+        each_element(value, ranks.clone(), Order::Scores, |name, value, _| {
             bytes += name.len() + if let Worth::Bytes(value) = value { value.len() } else { 0 };
             false
         });

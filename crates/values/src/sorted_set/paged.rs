@@ -82,6 +82,15 @@ impl Paged {
         self.order.visit(ranks, direction == Direction::Descending, |element| visit(scored_of(element)))
     }
 
+    /// The members in the order of [`Paged::scores`], from the rank `first` on, until `visit` breaks. Keeps only a few pages.
+    pub fn visit_by_name<B>(
+        &self,
+        first: usize,
+        mut visit: impl FnMut(Scored<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        self.scores.visit(first, |(member, score)| visit(Scored { member, score: read_score(score) }))
+    }
+
     pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         self.scores.with_value(member, read_score)
     }

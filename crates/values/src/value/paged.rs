@@ -50,11 +50,12 @@ impl Value {
         }
     }
 
-    /// For a paged hash or set: the rank of the first element after `name`, which need not exist.
+    /// For a paged hash, set or sorted set: the rank of the first element after `name` in the order of names. `name` need not exist.
     pub fn paged_rank_after(&self, name: &[u8]) -> Option<usize> {
         match self {
             Value::Hash(hash) => hash.paged().map(|hash| hash.fields.rank_after(name)),
             Value::Set(set) => set.paged().map(|members| members.rank_after(name)),
+            Value::SortedSet(set) => set.paged().map(|set| set.scores.rank_after(name)),
             _ => None,
         }
     }

@@ -1,4 +1,4 @@
-//! Where recent pages of `keys` have ended. hustdb's clients send only offsets, so the server remembers the cursors.
+//! Where recent pages of `keys`, `hkeys` and `smembers` have ended. hustdb's clients send only offsets, so the server remembers the cursors.
 //!
 //! Invariant: a bookmark is used at most once, and only by a request for the page that follows.
 

@@ -8,8 +8,10 @@
 
 use engine::acl::ReadableKeys;
 use parking_lot::Mutex;
-use std::collections::VecDeque;
-use std::io::{self, BufRead, BufReader, BufWriter, Seek, SeekFrom, Write};
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use tempfile::SpooledTempFile;
@@ -22,6 +24,8 @@ const RESIDENT_BYTES_MAX: usize = 1 << 20;
 const PAGE_BYTES_MAX: usize = engine::bounds::PAGE_BYTES_MAX / 2 * 3;
 /// The offset of one in this many items stays in memory.
 const INDEX_STEP: usize = 256;
+/// A merge has a buffer of this size for each run, which has thousands of items.
+const RUN_BUFFER_BYTES: usize = 2 << 10;
 
 /// What a snapshot contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,10 +52,42 @@ pub enum ExportSource {
 /// Items, each as JSON.
 pub type Items = Vec<Box<[u8]>>;
 
+/// Sorts members of a sorted set as that does.
+pub fn sort_by_score(items: &mut Items) {
+    items.sort_by_cached_key(|item| order_of(item));
+}
+
+/// The score of `{"key":"base64","val":"score",…}` as a number with the same order, and its name.
+fn order_of(item: &[u8]) -> (i64, Vec<u8>) {
+    let text_at = |index| item.split(|byte| *byte == b'"').nth(index).unwrap_or_default();
+    // Adding zero turns -0 into 0.
+    let score = base::number::parse_f64(text_at(7)).unwrap_or_default() + 0.0;
+    let bits = score.to_bits().cast_signed();
+    (if bits < 0 { bits ^ i64::MAX } else { bits }, base::base64::decode(text_at(3)).unwrap_or_default())
+}
+
+/// Reads the bytes of one [`ItemFile::append`].
+struct Run<'f> {
+    file: &'f Mutex<SpooledTempFile>,
+    unread: Range<u64>,
+}
+
+impl Read for Run<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut file = self.file.lock();
+        file.seek(SeekFrom::Start(self.unread.start))?;
+        let bytes = (&mut *file).take(self.unread.end - self.unread.start).read(buffer)?;
+        self.unread.start += bytes as u64;
+        Ok(bytes)
+    }
+}
+
 /// The items of a snapshot, one on each line. Its methods may wait for the disk.
 pub struct ItemFile {
     file: Mutex<SpooledTempFile>,
     offsets: Vec<u64>,
+    /// The bytes that each call of [`ItemFile::append`] has added.
+    runs: Vec<Range<u64>>,
     bytes: u64,
     /// The number of items.
     pub count: usize,
@@ -61,19 +97,58 @@ impl ItemFile {
     /// An empty snapshot, whose file will be in `dir`.
     pub fn new(dir: &Path) -> ItemFile {
         let file = Mutex::new(SpooledTempFile::new_in(RESIDENT_BYTES_MAX, dir));
-        ItemFile { file, offsets: Vec::new(), bytes: 0, count: 0 }
+        ItemFile { file, offsets: Vec::new(), runs: Vec::new(), bytes: 0, count: 0 }
     }
 
     /// Whether it would be larger with `items` than the space that it leaves on its disk.
     pub fn crowds(&self, items: &Items, free_bytes: u64) -> bool {
-        let added_bytes: u64 = items.iter().map(|item| item.len() as u64 + 1).sum();
+        self.crowds_with(items.iter().map(|item| item.len() as u64 + 1).sum(), free_bytes)
+    }
+
+    /// As [`ItemFile::crowds`], with the copy that [`ItemFile::merge_runs`] makes.
+    pub fn crowds_with_copy(&self, free_bytes: u64) -> bool {
+        self.crowds_with(self.bytes, free_bytes)
+    }
+
+    fn crowds_with(&self, added_bytes: u64, free_bytes: u64) -> bool {
         free_bytes.saturating_sub(added_bytes).max(RESIDENT_BYTES_MAX as u64) < self.bytes + added_bytes
     }
 
     /// Adds items, before any are read.
     pub fn append(&mut self, items: &Items) -> io::Result<()> {
+        let start = self.bytes;
+        self.write(items.iter().map(Ok))?;
+        self.runs.push(start..self.bytes);
+        Ok(())
+    }
+
+    /// A copy in `dir` that is in the order of scores. The items of each [`ItemFile::append`] must be in that order.
+    pub fn merge_runs(self, dir: &Path) -> io::Result<ItemFile> {
+        let open = |unread: &Range<u64>| {
+            BufReader::with_capacity(RUN_BUFFER_BYTES, Run { file: &self.file, unread: unread.clone() }).split(b'\n')
+        };
+        let mut runs: Vec<_> = self.runs.iter().map(open).collect();
+        let run_count = runs.len();
+        let mut heads = BinaryHeap::new();
+        let mut advance = |heads: &mut BinaryHeap<_>, index: usize| {
+            let item = runs[index].next().transpose()?;
+            heads.extend(item.map(|item| Reverse((order_of(&item), index, item))));
+            io::Result::Ok(())
+        };
+        (0..run_count).try_for_each(|index| advance(&mut heads, index))?;
+        let mut merged = ItemFile::new(dir);
+        merged.write(std::iter::from_fn(|| {
+            let Reverse((_, index, item)) = heads.pop()?;
+            Some(advance(&mut heads, index).map(|()| item))
+        }))?;
+        Ok(merged)
+    }
+
+    fn write(&mut self, items: impl Iterator<Item = io::Result<impl AsRef<[u8]>>>) -> io::Result<()> {
         let mut out = BufWriter::new(self.file.get_mut());
         for item in items {
+            let item = item?;
+            let item = item.as_ref();
             if self.count.is_multiple_of(INDEX_STEP) {
                 self.offsets.push(self.bytes);
             }

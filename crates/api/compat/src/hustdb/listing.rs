@@ -7,13 +7,13 @@
 //! The `val` of a sorted set's member is its score. `gz` never appears, because values are not stored compressed.
 
 use super::bookmarks::PageStart;
-use super::exports::{ExportSource, ItemFile, Items, Subject};
+use super::exports::{ExportSource, ItemFile, Items, Subject, sort_by_score};
 use super::parameters::Parameters;
 use super::{BAD_REQUEST, NOT_FOUND};
 use crate::hust_context::HustContext;
 use base::base64;
 use base::json::put_string;
-use commands::hustdb::walk::{BUCKET_COUNT, FILE_COUNT, PAGE_ITEMS_MAX, STALE};
+use commands::hustdb::walk::{BUCKET_COUNT, FILE_COUNT, FIRST_BY_NAME, PAGE_ITEMS_MAX, STALE};
 use config::Port;
 use engine::bounds::PAGE_BYTES_MAX;
 use service::executor::{CallError, readable_keys};
@@ -207,9 +207,9 @@ async fn page(listing: Listing, ctx: &mut HustContext<'_>) -> Result<(), Failed>
         }
         let items = ctx.shared.exports.find(&subject).ok_or(500)?;
         on_disk(move || Ok((items.page(offset as usize, size as usize)?, items.count))).await?
-    } else if listing == Listing::Keys {
+    } else if matches!(listing, Listing::Keys | Listing::Hash | Listing::Set) {
         let start = PageStart { subject: subject.clone(), peer: parameters.number("peer", -1), offset };
-        (keys(ctx, start, size).await?, 0)
+        (next_page(ctx, start, listing.letter().unwrap_or_default(), size).await?, 0)
     } else {
         let bounds = match listing {
             Listing::ByScore => Some((parameters.number("min", 0), parameters.number("max", 0))),
@@ -252,15 +252,15 @@ async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + 
     })
 }
 
-/// A page of a file. It continues after the previous page if that was listed lately.
-async fn keys(ctx: &mut HustContext<'_>, mut start: PageStart, size: i64) -> Result<Items, Failed> {
+/// A page of a file, a hash or a set. It continues after the previous page if that was listed lately.
+async fn next_page(ctx: &mut HustContext<'_>, mut start: PageStart, letter: &str, size: i64) -> Result<Items, Failed> {
     let continued = match ctx.shared.bookmarks.take(&start) {
-        Some(cursor) => list(ctx, &start.subject, "", (0, size), Within::After(&cursor)).await,
+        Some(cursor) => list(ctx, &start.subject, letter, (0, size), Within::After(&cursor)).await,
         None => Err(Failed::Status(STALE)),
     };
     let listed = match continued {
         Err(Failed::Status(STALE) | Failed::Call(CallError::Reply(_))) => {
-            begin(ctx, &start.subject, "", (start.offset, size), size).await?
+            begin(ctx, &start.subject, letter, (start.offset, size), size).await?
         }
         listed => listed?,
     };
@@ -277,7 +277,7 @@ enum Within<'c> {
     All,
     /// Both ends are included.
     Scores(i64, i64),
-    /// Those after a cursor, or all if it is empty.
+    /// Those after a cursor, or all if it begins a listing.
     After(&'c [u8]),
 }
 
@@ -289,7 +289,9 @@ struct Listed {
     cursor: Option<Vec<u8>>,
 }
 
-/// Lists a first page with its cursor. A leader of an earlier release has no cursors, and is asked for `size_max` items instead.
+/// Lists a first page with its cursor. A table that is a sorted set is in the order of scores.
+///
+/// A leader of an earlier release may have no cursors, and is asked for `size_max` items instead.
 async fn begin(
     ctx: &mut HustContext<'_>,
     subject: &Subject,
@@ -297,12 +299,26 @@ async fn begin(
     (offset, size): (i64, i64),
     size_max: i64,
 ) -> Result<Listed, Failed> {
-    match list(ctx, subject, letter, (offset, size), Within::After(b"")).await {
-        Err(Failed::Call(CallError::Reply(error))) if error.code_name() == "ERR" => {
-            list(ctx, subject, letter, (offset, size_max), Within::All).await
-        }
-        listed => listed,
-    }
+    let listed = match subject.source {
+        ExportSource::File(..) => begin_by_name(ctx, subject, letter, (offset, size)).await,
+        ExportSource::Table(_) => list(ctx, subject, letter, (offset, size), Within::After(b"")).await,
+    };
+    if is_unsupported(&listed) { list(ctx, subject, letter, (offset, size_max), Within::All).await } else { listed }
+}
+
+/// Lists a first page in an order that scores do not affect, unless the leader is of an earlier release.
+async fn begin_by_name(
+    ctx: &mut HustContext<'_>,
+    subject: &Subject,
+    letter: &str,
+    page: (i64, i64),
+) -> Result<Listed, Failed> {
+    let listed = list(ctx, subject, letter, page, Within::After(FIRST_BY_NAME)).await;
+    if is_unsupported(&listed) { list(ctx, subject, letter, page, Within::After(b"")).await } else { listed }
+}
+
+fn is_unsupported(listed: &Result<Listed, Failed>) -> bool {
+    matches!(listed, Err(Failed::Call(CallError::Reply(error))) if error.code_name() == "ERR")
 }
 
 /// Lists items as JSON.
@@ -471,23 +487,47 @@ async fn snapshot(
     // A table that fits one page is read at one moment.
     let size_max = left.min(PAGE_ITEMS_MAX as i64);
     let size = if count < PAGE_ITEMS_MAX as i64 { size_max } else { left.min(EXPORT_STEP_COUNT) };
-    let mut file = ItemFile::new(&ctx.executor.server().settings.data_dir());
+    let data_dir = ctx.executor.server().settings.data_dir();
+    let mut file = ItemFile::new(&data_dir);
     let mut listed = begin(ctx, subject, &letter, (offset, size), size_max).await?;
+    // Between two steps in the order of scores, a member could move past the cursor. So a whole sorted set is read by name, and sorted here.
+    let has_steps = listed.is_full && (listed.items.len() as i64) < left;
+    let needs_sorting = letter == "Z" && offset == 0 && count <= left && has_steps && listed.cursor.is_some();
+    if needs_sorting {
+        drop(listed);
+        listed = begin_by_name(ctx, subject, &letter, (0, left.min(EXPORT_STEP_COUNT))).await?;
+    }
     loop {
-        let Listed { items, is_full, cursor } = listed;
+        let Listed { mut items, is_full, cursor } = listed;
         left -= items.len() as i64;
-        if ctx.executor.server().disk_free_bytes().is_some_and(|free_bytes| file.crowds(&items, free_bytes)) {
-            tracing::warn!("a hustdb export was refused, because it would take more than half of the free disk space");
-            return Err(Failed::Status(507));
-        }
-        file = on_disk(move || file.append(&items).map(|()| file)).await?;
+        ensure_disk_space(ctx, |free_bytes| file.crowds(&items, free_bytes))?;
+        let append = move || {
+            if needs_sorting {
+                sort_by_score(&mut items);
+            }
+            file.append(&items).map(|()| file)
+        };
+        file = on_disk(append).await?;
         if left == 0 || !is_full {
-            return Ok(file);
+            break;
         }
         // An incomplete list must not become a snapshot.
         let cursor = cursor.ok_or(500)?;
         listed = list(ctx, subject, &letter, (0, left.min(EXPORT_STEP_COUNT)), Within::After(&cursor)).await?;
     }
+    if needs_sorting {
+        ensure_disk_space(ctx, |free_bytes| file.crowds_with_copy(free_bytes))?;
+        file = on_disk(move || file.merge_runs(&data_dir)).await?;
+    }
+    Ok(file)
+}
+
+fn ensure_disk_space(ctx: &HustContext<'_>, crowds: impl FnOnce(u64) -> bool) -> Result<(), Failed> {
+    if ctx.executor.server().disk_free_bytes().is_some_and(crowds) {
+        tracing::warn!("a hustdb export was refused, because it would take more than half of the free disk space");
+        return Err(Failed::Status(507));
+    }
+    Ok(())
 }
 
 /// The letter for this table's type, and the number of its elements.
