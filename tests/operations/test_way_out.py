@@ -1,6 +1,7 @@
 """MIGRATE, `redis-cli --rdb`, and the import of a JSON export."""
 
 import json
+import os
 import socket
 import threading
 from collections.abc import Callable
@@ -10,6 +11,7 @@ from typing import Self
 import pytest
 
 from tests.harness import Background, RedisServer, Refused, Server, encode, free_port, run_larder, wait_until
+from tests.harness.confined import HAS_NAMESPACES, Confined, memory_parts
 from tests.harness.programs import run_program
 from tests.harness.redis8 import redis8
 
@@ -173,6 +175,68 @@ def test_redis_loads_a_consistent_snapshot(start_server, kind):
         assert target.call("HPEXPIRETIME", "hash", "FIELDS", 1, "a") == [FAR]
     assert "incomplete: NOT WRITTEN: 1 (a queue" in server.log()
     wait_until(lambda: not (server.dir / "snapshot.tmp").exists(), "the temporary files are removed")
+
+
+def family_bytes(pid: int) -> int:
+    """Returns the anonymous memory of a process and its descendants, which share a control group."""
+    try:
+        fields = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
+        children = [word for file in Path(f"/proc/{pid}/task").glob("*/children") for word in file.read_text().split()]
+    except OSError:  # It has ended.
+        return 0
+    # Until a new process has started its program, it shows the memory of its parent.
+    started = [int(child) for child in children if command_line(int(child)) != command_line(pid)]
+    return (int(fields.get("RssAnon", "0").split()[0]) << 10) + sum(map(family_bytes, started))
+
+
+def command_line(pid: int) -> bytes:
+    try:
+        return Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return b""
+
+
+def fill_memory(server: Server, count: int) -> None:
+    with server.connect() as client:
+        for number in range(count):
+            assert client.call("SET", number, os.urandom(1 << 16)) == b"OK"
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+def test_values_spill_for_the_processes_of_a_snapshot(start_server, tmp_path):
+    group_bytes = 160 << 20
+    server = start_server("--partitions 4 --maxmemory 1gb", kind=Confined, group_bytes=group_bytes)
+    fill_memory(server, 3000)
+    peak, has_ended = 0, threading.Event()
+
+    def watch():
+        nonlocal peak
+        while not has_ended.wait(0.01):
+            peak = max(peak, family_bytes(server.process.pid))
+
+    watcher = Background(watch)
+    try:
+        download(server, tmp_path / "dump.rdb")
+    finally:
+        has_ended.set()
+        watcher.result()
+    assert "3000 keys read" in run_program("redis-check-rdb", tmp_path / "dump.rdb").stdout
+    # The kernel's own memory counts toward the limit, too.
+    assert 0 < peak < group_bytes - (8 << 20)
+    assert memory_parts(server)["pages"]["used"] == 0
+
+
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+def test_a_snapshot_is_refused_only_if_its_processes_do_not_fit(start_server, tmp_path):
+    server = start_server("--partitions 4", kind=Confined, group_bytes=64 << 20)
+    fill(server)
+    download(server, tmp_path / "dump.rdb")
+    fill_memory(server, 500)
+    with server.connect() as client:
+        assert "MiB of memory that the export needs" in str(client.call("SYNC"))
+        assert client.call("DBSIZE") == len(KEYS) + 500
+    assert memory_parts(server)["pages"]["used"] == 0
 
 
 def test_a_snapshot_needs_permission_to_read_everything(server, tmp_path):

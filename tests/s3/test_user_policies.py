@@ -206,6 +206,15 @@ def test_values_spill_for_the_key_of_an_encrypted_request(start_server):
     assert server.peak_bytes() < group_bytes
 
 
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+def test_an_encrypted_request_is_refused_if_its_key_does_not_fit(start_server):
+    group_bytes, root = 64 << 20, {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET}
+    server = start_server("--partitions 4", kind=Confined, group_bytes=group_bytes, s3=True, env=root)
+    assert admin(server, "PUT", "add-user?accessKey=new", b"x" * 32 + b"\0" + b"x" * 60) == "SlowDown"
+    assert admin(server, "GET", "list-users") == "SlowDown"
+    assert server.peak_bytes() < group_bytes
+
+
 def test_replace_changes_only_a_key_of_the_same_user(server):
     user, _ = user_with(server, "readonly")
     assert isinstance(server.call("ACCESSKEY", "ADD", "default", user, "another-secret", "REPLACE"), Refused)

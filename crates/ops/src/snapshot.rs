@@ -4,13 +4,15 @@
 //! checkpoints and journal ─► copy in DATA/snapshot.tmp ─► `larder export` in another process ─► dump.rdb
 //! ```
 //! The copy is what a crash would leave, so it is consistent, and clients are never paused. The other process keeps
-//! only few keys and values in memory.
+//! only few keys and values in memory. It shares the server's limit, but no measurement of the server shows it. So its memory is
+//! reserved while it runs.
 //!
 //! Deliberately not here: sending the file (`service::executor`), and its format (`rdb`).
 //!
 //! Invariant: one snapshot exists at a time, and its files and processes end with it.
 
 use crate::backup::write;
+use budget::{Charge, Part, Promise};
 use config::redact::UserData;
 use rustix::process::{Pid, Signal, kill_process_group};
 use service::Server;
@@ -25,8 +27,12 @@ use tokio::sync::{Mutex, MutexGuard};
 
 /// The temporary directory, inside the data directory.
 const DIR_NAME: &str = "snapshot.tmp";
-/// The memory limit of the exporting process, beyond which it reads values from disk.
-const EXPORT_MEMORY: &str = "64mb";
+/// The `maxmemory` of the export, beyond which it reads values from disk, is at most this, and at most a part of the server's limit.
+const EXPORT_DATA_BYTES_MAX: u64 = 64 << 20;
+const EXPORT_DATA_DIVISOR: u64 = 16;
+/// What the export needs beside that: for its two processes, and for the values that it loads faster than they spill.
+const EXPORT_PROCESSES_BYTES: u64 = 16 << 20;
+const EXPORT_EXCESS_BYTES: u64 = 40 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Parts of the reasons that `larder export` gives for data that no RDB file can hold.
 const UNREPRESENTABLE: [&str; 3] = ["(a queue cannot", "(buckets of blobs", "(libraries that call"];
@@ -37,6 +43,7 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 pub(crate) struct Snapshot {
     dir: PathBuf,
     export: Option<Child>,
+    memory: Option<(Promise, Charge)>,
     turn: Option<MutexGuard<'static, ()>>,
 }
 
@@ -46,6 +53,33 @@ pub fn remove_leftover(data_dir: &Path) {
     let _ = fs::remove_dir_all(data_dir.join(DIR_NAME));
 }
 
+fn export_maxmemory() -> u64 {
+    match env::cgroup::memory_bytes_max() {
+        0 => EXPORT_DATA_BYTES_MAX,
+        limit_bytes => EXPORT_DATA_BYTES_MAX.min(limit_bytes / EXPORT_DATA_DIVISOR),
+    }
+}
+
+/// Reserves the memory of the export, if need be after spilling values. The promise keeps large commands out of it, and the charge the data.
+fn reserve_memory(server: &Server) -> io::Result<Option<(Promise, Charge)>> {
+    // Under `ulimit -d`, each process has a limit of its own.
+    if env::cgroup::mapped_bytes_max().is_some() {
+        return Ok(None);
+    }
+    let nodes = server.shards().local_nodes(&server.node);
+    let data_bytes: u64 = nodes.iter().map(|node| node.data_bytes()).sum();
+    let unspillable_bytes: u64 = nodes.iter().map(|node| node.unspillable_bytes()).sum();
+    let loaded_bytes = export_maxmemory().max(unspillable_bytes) + EXPORT_EXCESS_BYTES;
+    // A value is in memory twice while it is sent from one process to the other.
+    let bytes = (EXPORT_PROCESSES_BYTES + loaded_bytes.min(2 * data_bytes)) as usize;
+    Part::Pages.make_room(bytes);
+    let Some(promise) = Promise::ask(bytes) else {
+        let why = format!("the server lacks the {} MiB of memory that the export needs", bytes.div_ceil(1 << 20));
+        return Err(io::Error::new(io::ErrorKind::OutOfMemory, why));
+    };
+    Ok(Some((promise, Charge::new(Part::Pages, bytes))))
+}
+
 impl Snapshot {
     /// Writes a snapshot. Returns it with its RDB file.
     pub async fn write(server: Arc<Server>) -> io::Result<(Snapshot, File)> {
@@ -53,7 +87,8 @@ impl Snapshot {
         let begin = move || {
             let data_dir = server.settings.data_dir();
             remove_leftover(&data_dir);
-            let mut snapshot = Snapshot { dir: data_dir.join(DIR_NAME), export: None, turn };
+            let memory = reserve_memory(&server)?;
+            let mut snapshot = Snapshot { dir: data_dir.join(DIR_NAME), export: None, memory, turn };
             write::copy_keys(&server, &data_dir, &snapshot.dir.join("data"))?;
             snapshot.export = Some(snapshot.start_export()?);
             io::Result::Ok(snapshot)
@@ -63,6 +98,7 @@ impl Snapshot {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         snapshot.export = None;
+        snapshot.memory = None;
         let file = snapshot.exported_file()?;
         Ok((snapshot, file))
     }
@@ -75,7 +111,7 @@ impl Snapshot {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LARDER_")) {
             command.env_remove(name);
         }
-        command.env("LARDER_MAXMEMORY", EXPORT_MEMORY);
+        command.env("LARDER_MAXMEMORY", export_maxmemory().to_string());
         // The export starts a process of its own, which must be stopped with it.
         command.stdin(Stdio::null()).stderr(summary.try_clone()?).stdout(summary).process_group(0).spawn()
     }
@@ -100,6 +136,7 @@ impl Snapshot {
 impl Drop for Snapshot {
     fn drop(&mut self) {
         let (dir, export, turn) = (std::mem::take(&mut self.dir), self.export.take(), self.turn.take());
+        let memory = self.memory.take();
         if let Some(export) = &export {
             // It may have ended already.
             let _ = kill_process_group(Pid::from_child(export), Signal::KILL);
@@ -107,6 +144,7 @@ impl Drop for Snapshot {
         // Removing large files takes too long for a thread of the runtime. Whatever stays is removed before the next one.
         let _ = std::thread::Builder::new().spawn(move || {
             drop(export.map(|mut export| export.wait()));
+            drop(memory);
             drop(fs::remove_dir_all(dir));
             drop(turn);
         });

@@ -10,7 +10,7 @@
 //! Source: `encrypt.go` of madmin-go, and the channel construction of secure-io.
 
 use argon2::{Argon2, Params, Version};
-use budget::{Charge, Part};
+use budget::{Charge, Part, Promise};
 use ring::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 use std::num::NonZeroU32;
@@ -18,8 +18,6 @@ use tokio::sync::Semaphore;
 
 const SALT_BYTES: usize = 32;
 const NONCE_BYTES: usize = 8;
-/// The random bytes that [`encrypt`] needs.
-pub(super) const RANDOM_BYTES: usize = SALT_BYTES + NONCE_BYTES;
 const FRAGMENT_BYTES: usize = 16 << 10;
 const TAG_BYTES: usize = 16;
 
@@ -32,24 +30,33 @@ const ARGON2_KIB: u32 = 64 << 10;
 /// Argon2 takes 64 MiB, so only one key is derived at a time.
 static DERIVATIONS: Semaphore = Semaphore::const_new(1);
 
-/// Returns `None` for an unknown algorithm, and if there is no memory.
-fn derive_key(secret: &[u8], salt: &[u8], algorithm: u8) -> Option<LessSafeKey> {
+/// Why a body cannot be decrypted or encrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CipherFailure {
+    /// The process lacks the memory for Argon2.
+    NoMemory,
+    /// This secret has not encrypted exactly this body.
+    Invalid,
+}
+
+fn derive_key(secret: &[u8], salt: &[u8], algorithm: u8) -> Result<LessSafeKey, CipherFailure> {
     let mut key = [0; 32];
     match algorithm {
         ARGON2_AES | ARGON2_CHACHA => {
-            // If too few values can spill, it is tried anyway. Otherwise no script could set up a small server.
+            // The measurement decides, because the share of this part is below 64 MiB on a small server.
             let bytes = ARGON2_KIB as usize * 1024;
             Part::Pages.make_room(bytes);
+            let _promise = Promise::ask(bytes).ok_or(CipherFailure::NoMemory)?;
             let _memory = Charge::new(Part::Pages, bytes);
             let params = Params::new(ARGON2_KIB, 1, 4, Some(key.len())).expect("the constants are valid");
             let argon2 = Argon2::new(argon2::Algorithm::Argon2id, Version::V0x13, params);
-            argon2.hash_password_into(secret, salt, &mut key).ok()?;
+            argon2.hash_password_into(secret, salt, &mut key).map_err(|_| CipherFailure::NoMemory)?;
         }
         PBKDF2_AES => pbkdf2::derive(PBKDF2_HMAC_SHA256, PBKDF2_ROUNDS, salt, secret, &mut key),
-        _ => return None,
+        _ => return Err(CipherFailure::Invalid),
     }
     let cipher = if algorithm == ARGON2_CHACHA { &CHACHA20_POLY1305 } else { &AES_256_GCM };
-    UnboundKey::new(cipher, &key).ok().map(LessSafeKey::new)
+    Ok(LessSafeKey::new(UnboundKey::new(cipher, &key).expect("both ciphers have keys of 32 bytes")))
 }
 
 /// The fragments of one body.
@@ -59,11 +66,21 @@ struct Channel {
 }
 
 impl Channel {
-    async fn open(secret: &str, salt: &[u8], algorithm: u8, nonce: &[u8]) -> Option<Channel> {
-        let _one_at_a_time = DERIVATIONS.acquire().await.ok()?;
+    async fn open(
+        secret: &str,
+        salt: &[u8],
+        algorithm: u8,
+        nonce: [u8; NONCE_BYTES],
+    ) -> Result<Channel, CipherFailure> {
+        let turn = DERIVATIONS.acquire().await.expect("the semaphore is never closed");
         let (secret, salt) = (secret.as_bytes().to_vec(), salt.to_vec());
-        let key = service::tasks::spawn_blocking(move || derive_key(&secret, &salt, algorithm)).await.ok()??;
-        Some(Channel { key, nonce: nonce.try_into().ok()? })
+        let derive = move || {
+            // The derivation goes on if its request is dropped.
+            let _turn = turn;
+            derive_key(&secret, &salt, algorithm)
+        };
+        let key = service::tasks::spawn_blocking(derive).await.map_err(|_| CipherFailure::NoMemory)??;
+        Ok(Channel { key, nonce })
     }
 
     fn nonce(&self, number: usize) -> Option<Nonce> {
@@ -75,36 +92,60 @@ impl Channel {
         self.key.seal_in_place_append_tag(self.nonce(0)?, Aad::empty(), &mut tag).ok()?;
         Some(Aad::from([&[u8::from(is_last) << 7], &tag[..]].concat()))
     }
+
+    fn decrypt(&self, fragments: &[u8]) -> Option<Vec<u8>> {
+        let fragments = fragments.chunks(FRAGMENT_BYTES + TAG_BYTES);
+        let (count, mut text) = (fragments.len(), Vec::new());
+        for (number, fragment) in (1..).zip(fragments) {
+            let data = self.associated_data(number == count)?;
+            text.extend_from_slice(self.key.open_in_place(self.nonce(number)?, data, &mut fragment.to_vec()).ok()?);
+        }
+        Some(text)
+    }
 }
 
-/// Returns `None` unless this secret has encrypted exactly this body.
-pub(super) async fn decrypt(secret: &str, body: &[u8]) -> Option<Vec<u8>> {
-    let (salt, rest) = body.split_at_checked(SALT_BYTES)?;
-    let (algorithm, rest) = rest.split_first()?;
-    let (nonce, fragments) = rest.split_at_checked(NONCE_BYTES).filter(|(_, fragments)| !fragments.is_empty())?;
-    let channel = Channel::open(secret, salt, *algorithm, nonce).await?;
-    let fragments = fragments.chunks(FRAGMENT_BYTES + TAG_BYTES);
-    let (count, mut text) = (fragments.len(), Vec::new());
-    for (number, fragment) in (1..).zip(fragments) {
-        let data = channel.associated_data(number == count)?;
-        text.extend_from_slice(channel.key.open_in_place(channel.nonce(number)?, data, &mut fragment.to_vec()).ok()?);
-    }
-    Some(text)
+/// The text of a body.
+pub(super) async fn decrypt(secret: &str, body: &[u8]) -> Result<Vec<u8>, CipherFailure> {
+    let Some((salt, [algorithm, rest @ ..])) = body.split_at_checked(SALT_BYTES) else {
+        return Err(CipherFailure::Invalid);
+    };
+    let parts = rest.split_first_chunk().filter(|(_, fragments)| !fragments.is_empty());
+    let (nonce, fragments) = parts.ok_or(CipherFailure::Invalid)?;
+    Channel::open(secret, salt, *algorithm, *nonce).await?.decrypt(fragments).ok_or(CipherFailure::Invalid)
 }
 
-/// Encrypts a text that is not empty, with the only algorithm that every client reads.
-pub(super) async fn encrypt(secret: &str, random: &[u8; RANDOM_BYTES], text: &[u8]) -> Option<Vec<u8>> {
-    assert!(!text.is_empty(), "a body has a last fragment");
-    let (salt, nonce) = random.split_at(SALT_BYTES);
-    let channel = Channel::open(secret, salt, ARGON2_AES, nonce).await?;
-    let fragments = text.chunks(FRAGMENT_BYTES);
-    let (count, mut body) = (fragments.len(), [salt, &[ARGON2_AES], nonce].concat());
-    for (number, fragment) in (1..).zip(fragments) {
-        let (data, mut sealed) = (channel.associated_data(number == count)?, fragment.to_vec());
-        channel.key.seal_in_place_append_tag(channel.nonce(number)?, data, &mut sealed).ok()?;
-        body.extend(sealed);
+/// The key for one body, with the only algorithm that every client reads.
+pub(super) struct Encryptor {
+    salt: [u8; SALT_BYTES],
+    channel: Channel,
+}
+
+impl Encryptor {
+    /// Derives the key. `fill_random` provides the salt and the nonce.
+    pub(super) async fn new(secret: &str, fill_random: impl Fn(&mut [u8])) -> Result<Encryptor, CipherFailure> {
+        let (mut salt, mut nonce) = ([0; SALT_BYTES], [0; NONCE_BYTES]);
+        fill_random(&mut salt);
+        fill_random(&mut nonce);
+        Ok(Encryptor { salt, channel: Channel::open(secret, &salt, ARGON2_AES, nonce).await? })
     }
-    Some(body)
+
+    /// Encrypts a text that is not empty.
+    pub(super) fn encrypt(self, text: &str) -> Vec<u8> {
+        assert!(!text.is_empty(), "a body has a last fragment");
+        let Encryptor { salt, channel } = self;
+        let seal = |number, is_last, fragment: &[u8]| {
+            let (data, mut sealed) = (channel.associated_data(is_last)?, fragment.to_vec());
+            channel.key.seal_in_place_append_tag(channel.nonce(number)?, data, &mut sealed).ok().map(|()| sealed)
+        };
+        let fragments = text.as_bytes().chunks(FRAGMENT_BYTES);
+        let (count, mut body) = (fragments.len(), [&salt[..], &[ARGON2_AES], &channel.nonce].concat());
+        for (number, fragment) in (1..).zip(fragments) {
+            body.extend(
+                seal(number, number == count, fragment).expect("a text in memory has fewer than 2^32 fragments"),
+            );
+        }
+        body
+    }
 }
 
 #[cfg(test)]
@@ -113,11 +154,12 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_whole_body_is_decrypted() {
-        let text = vec![7; FRAGMENT_BYTES + 1];
-        let body = encrypt("secret", &[1; RANDOM_BYTES], &text).await.expect("there is memory");
-        assert_eq!(decrypt("secret", &body).await, Some(text));
-        for bytes in [0, RANDOM_BYTES + 1, RANDOM_BYTES + 1 + FRAGMENT_BYTES + TAG_BYTES] {
-            assert_eq!(decrypt("secret", &body[..bytes]).await, None, "{bytes}");
+        let text = "7".repeat(FRAGMENT_BYTES + 1);
+        let body = Encryptor::new("secret", |random| random.fill(1)).await.expect("there is memory").encrypt(&text);
+        assert_eq!(decrypt("secret", &body).await, Ok(text.into_bytes()));
+        let head_bytes = SALT_BYTES + 1 + NONCE_BYTES;
+        for bytes in [0, head_bytes, head_bytes + FRAGMENT_BYTES + TAG_BYTES] {
+            assert_eq!(decrypt("secret", &body[..bytes]).await, Err(CipherFailure::Invalid), "{bytes}");
         }
     }
 }

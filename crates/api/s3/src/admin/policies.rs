@@ -107,6 +107,7 @@ async fn apply(request: &AdminRequest<'_>, user: &str, attached: &[&str], detach
 /// `mc admin policy attach` and `detach`.
 pub(super) async fn change(request: &AdminRequest<'_>, attaches: bool) -> S3Result<Vec<u8>> {
     let body = request.decrypt().await?;
+    let encryptor = request.encryptor().await?;
     let (user, name) = match ["user", "group"].map(|member| body[member].as_str().unwrap_or_default()) {
         [user, ""] => holder(request, user, false)?,
         ["", group] => holder(request, group, true)?,
@@ -120,7 +121,7 @@ pub(super) async fn change(request: &AdminRequest<'_>, attaches: bool) -> S3Resu
     let (attached, detached) = if attaches { (&changed[..], &[][..]) } else { (&[][..], &changed[..]) };
     apply(request, &name, attached, detached).await?;
     let member = if attaches { "policiesAttached" } else { "policiesDetached" };
-    request.encrypt(&json!({member: changed, "updatedAt": now()})).await
+    Ok(encryptor.encrypt(&json!({member: changed, "updatedAt": now()}).to_string()))
 }
 
 /// `mc admin policy set` of earlier releases, which replaces all policies of a user or a group.

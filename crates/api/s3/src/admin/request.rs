@@ -1,6 +1,6 @@
 //! An authorized request to the admin API: its parameters, its encrypted bodies, and the user that it names.
 
-use super::cipher;
+use super::cipher::{self, CipherFailure, Encryptor};
 use crate::api::{Api, bad_request};
 use crate::query::Query;
 use commands::blobs::config::ConfigKind;
@@ -33,6 +33,18 @@ pub(super) fn not_found(code: &'static str, message: String) -> S3Error {
     let mut error = bad_request(code, message);
     error.set_status_code(StatusCode::NOT_FOUND);
     error
+}
+
+fn error_of(failure: CipherFailure) -> S3Error {
+    match failure {
+        CipherFailure::NoMemory => s3_error!(
+            SlowDown,
+            "the server lacks the 64 MiB of memory for the key of an encrypted request; nothing was changed"
+        ),
+        CipherFailure::Invalid => {
+            bad_request("XMinioAdminConfigBadJSON", "the body is not JSON that the secret has encrypted")
+        }
+    }
 }
 
 /// The present time, as responses have it.
@@ -86,18 +98,18 @@ impl AdminRequest<'_> {
 
     /// The JSON in the encrypted body.
     pub(super) async fn decrypt(&self) -> S3Result<Value> {
-        let text = cipher::decrypt(self.secret.expose(), &self.body).await;
-        let value = text.and_then(|text| serde_json::from_slice(&text).ok());
-        value.ok_or_else(|| {
-            bad_request("XMinioAdminConfigBadJSON", "the body is not JSON that the secret has encrypted")
-        })
+        let text = cipher::decrypt(self.secret.expose(), &self.body).await.map_err(error_of)?;
+        serde_json::from_slice(&text).map_err(|_| error_of(CipherFailure::Invalid))
     }
 
-    /// The encrypted body of a response.
+    /// The key for the body of the response. It can be refused, so an operation gets it before it changes anything.
+    pub(super) async fn encryptor(&self) -> S3Result<Encryptor> {
+        let fill_random = |random: &mut [u8]| self.api.server.host().fill_secret(random);
+        Encryptor::new(self.secret.expose(), fill_random).await.map_err(error_of)
+    }
+
+    /// The encrypted body of the response to an operation that changes nothing.
     pub(super) async fn encrypt(&self, value: &Value) -> S3Result<Vec<u8>> {
-        let mut random = [0; cipher::RANDOM_BYTES];
-        self.api.server.host().fill_secret(&mut random);
-        let body = cipher::encrypt(self.secret.expose(), &random, value.to_string().as_bytes()).await;
-        body.ok_or_else(|| s3_error!(ServiceUnavailable, "the response cannot be encrypted now"))
+        Ok(self.encryptor().await?.encrypt(&value.to_string()))
     }
 }

@@ -189,6 +189,7 @@ fn policy_text(request: &AdminRequest<'_>, key: &Key) -> String {
 
 pub(super) async fn add(request: &AdminRequest<'_>) -> S3Result<Vec<u8>> {
     let (server, body) = (&request.api.server, request.decrypt().await?);
+    let encryptor = request.encryptor().await?;
     let user = target_user(request, string(&body, "targetUser")?)?;
     let (random_id, random_secret) = generate_access_key(server.host());
     let given_or = |member, random: &[u8]| {
@@ -204,7 +205,8 @@ pub(super) async fn add(request: &AdminRequest<'_>) -> S3Result<Vec<u8>> {
     }
     store(request, &[&user, &id, &secret], &options_of(&body, MEMBERS)?).await?;
     let expiration = Some(string(&body, "expiration")?).filter(|time| !time.is_empty()).unwrap_or(NEVER);
-    request.encrypt(&json!({"credentials": {"accessKey": id, "secretKey": secret, "expiration": expiration}})).await
+    let response = json!({"credentials": {"accessKey": id, "secretKey": secret, "expiration": expiration}});
+    Ok(encryptor.encrypt(&response.to_string()))
 }
 
 /// Changes only what the request names, with one command. So concurrent requests do not undo each other.
