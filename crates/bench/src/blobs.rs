@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::error::Error;
 use crate::procfs;
-use crate::report::{Bound, Check, Page, Table};
+use crate::report::{Page, SummaryRow, Table};
 use crate::server::{Contestant, Launch, Place, Server, Sync, free_port};
 use crate::setup::{Setup, progress, settle};
 use crate::stats::Spread;
@@ -211,9 +211,8 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
         let cpu = Spread::of(row.iter().map(|sample| sample.cpu_seconds));
         table.row([name.to_owned(), Spread::of(speeds(row)).to_string(), cpu.to_string()]);
     }
-    let ratio = |name: &str, ours: &[Sample], theirs: &[Sample]| Check {
-        claim: name.to_owned(),
-        bound: Bound::AtLeast(0.9),
+    let ratio = |name: &str, ours: &[Sample], theirs: &[Sample]| SummaryRow {
+        name: name.to_owned(),
         measured: Spread::of_ratios(&speeds(ours), &speeds(theirs)),
     };
     let method = format!(
@@ -224,7 +223,7 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
         bytes >> 20
     );
     let mut page = Page::beside(setup, ("nginx", &setup.nginx_command), "blobs", "A large file over HTTP", &method);
-    page.checks(&[
+    page.summary(&[
         ratio("upload ÷ nginx's", &samples.larder_up, &samples.nginx_up),
         ratio("upload ÷ write and sync", &samples.larder_up, &samples.synced),
         ratio("download ÷ nginx's", &samples.larder_down, &samples.nginx_down),

@@ -10,7 +10,7 @@ use clap::Args;
 use crate::error::Error;
 use crate::peer;
 use crate::procfs;
-use crate::report::{self, Bound, Check, Page, Table};
+use crate::report::{self, Page, SummaryRow, Table};
 use crate::resp::Reply;
 use crate::server::{AofRewrite, Contestant, Launch, Place, Server, Sync};
 use crate::setup::{self, Setup};
@@ -89,12 +89,6 @@ impl Collection {
             Self::Hash => "HSET",
             Self::List | Self::RandomList => "RPUSH",
         }
-    }
-
-    /// The promise for this collection, as a part of the peer's bytes.
-    fn bound(self) -> Bound {
-        // Valkey adds only two bytes to an element of a list that cannot be compressed, so little can be saved.
-        Bound::AtMost(if self == Self::RandomList { 1.0 } else { 0.8 })
     }
 
     fn element(self, index: u64, random: &mut Random) -> String {
@@ -180,12 +174,11 @@ fn write_page(
     let ratio = |at: usize| Spread::of_ratios(&samples[1][at], &samples[0][at]);
     let spread = |who: usize, at: usize| Spread::of(samples[who][at].iter().copied());
     let mut page = Page::new(setup, "elements", "Memory per element", &method);
-    let check = |(at, collection): (usize, Collection)| Check {
-        claim: format!("{}, bytes per element ÷ {}", collection.name(), peer::name()),
+    let summary_row = |(at, collection): (usize, Collection)| SummaryRow {
+        name: format!("{}, bytes per element ÷ {}", collection.name(), peer::name()),
         measured: ratio(at),
-        bound: collection.bound(),
     };
-    page.checks(&COLLECTIONS.into_iter().enumerate().map(check).collect::<Vec<_>>());
+    page.summary(&COLLECTIONS.into_iter().enumerate().map(summary_row).collect::<Vec<_>>());
     page.figure("", figure(spread));
     let mut table =
         Table::new(&["collection", "payload", peer::name(), "larder", &format!("larder ÷ {}", peer::name())]);

@@ -10,13 +10,13 @@
 //! again, or random keys that were drawn before, so that drawing them is not measured. A round is one pass, and figures
 //! are nanoseconds per operation.
 //!
-//! The sizes and bounds come from the published figures of the JSON store, whose API Larder also has. There, one key is
+//! The sizes come from the published figures of the JSON store, whose API Larder also has. There, one key is
 //! put once and then read or written again and again, with each value compared (`BenchmarkGet` and `BenchmarkPut` in
-//! its `bitcask/kv_test.go`). So the bounds apply to that work. Random keys also show the cost of fetching memory, as
+//! its `bitcask/kv_test.go`). So the summary shows that work. Random keys also show the cost of fetching memory, as
 //! in a real server.
 //!
 //! Each round has two figures. The median of its turns of [`TURN_OPS`] operations ignores other processes that use the
-//! core, and is compared with the bounds. The mean includes everything.
+//! core, and is shown in the summary. The mean includes everything.
 
 mod node;
 mod page;

@@ -6,7 +6,7 @@
 //! within a round. The load comes from `wrk` with one thread; for Valkey it comes from this program, whose client is
 //! lighter.
 //!
-//! The promises compare a GET of a single key with nginx's constant of the same size. The table also has GETs of random
+//! The summary compares a GET of a single key with nginx's constant of the same size. The table also has GETs of random
 //! keys, and nginx's answer without a body. nginx's headers are shorter than Larder's in every case.
 
 mod seed;
@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::load;
 use crate::peer;
 use crate::procfs;
-use crate::report::{self, Bound, Check, Page, Table, number};
+use crate::report::{self, Page, SummaryRow, Table, number};
 use crate::server::{AofRewrite, CONSTANTS, Contestant, Launch, Place, Server, Sync, free_port};
 use crate::setup::{self, Setup};
 use crate::stats::Spread;
@@ -292,33 +292,30 @@ fn write_page(
         peer = peer::title(),
     );
     let mut page = Page::new(setup, "http", "HTTP", &method);
-    page.checks(&checks(&figures));
+    page.summary(&summary_rows(&figures));
     page.figure("", figure(&figures));
     page.table("Requests", "Busy: the fraction of a run in which the server used its core.", &table(&figures));
     seed::put_on(&mut page, sizes);
     page.write(setup)
 }
 
-fn checks(figures: &Figures<'_>) -> Vec<Check> {
-    let mut checks = Vec::new();
+fn summary_rows(figures: &Figures<'_>) -> Vec<SummaryRow> {
+    let mut summary = Vec::new();
     for case in [Case::GetSmallOne, Case::GetLargeOne] {
-        checks.push(Check {
-            claim: format!("{}: requests/s ÷ nginx's {}", case.name(), case.constant().name()),
+        summary.push(SummaryRow {
+            name: format!("{}: requests/s ÷ nginx's {}", case.name(), case.constant().name()),
             measured: figures.ratio(case, case.constant(), |s| s.throughput),
-            bound: Bound::AtLeast(1.0),
         });
-        checks.push(Check {
-            claim: format!("{}: CPU per request ÷ nginx's {}", case.name(), case.constant().name()),
+        summary.push(SummaryRow {
+            name: format!("{}: CPU per request ÷ nginx's {}", case.name(), case.constant().name()),
             measured: figures.ratio(case, case.constant(), |s| s.cpu_us),
-            bound: Bound::AtMost(1.0),
         });
     }
-    checks.push(Check {
-        claim: format!("{}: requests/s ÷ {}'s", Case::Put.name(), Case::GetLarge.name()),
+    summary.push(SummaryRow {
+        name: format!("{}: requests/s ÷ {}'s", Case::Put.name(), Case::GetLarge.name()),
         measured: figures.ratio(Case::Put, Case::GetLarge, |s| s.throughput),
-        bound: Bound::AtLeast(0.8),
     });
-    checks
+    summary
 }
 
 fn table(figures: &Figures<'_>) -> Table {

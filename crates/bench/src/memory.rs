@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::load;
 use crate::peer;
 use crate::procfs::{self, Memory};
-use crate::report::{self, Bound, Check, Page, Table, mib};
+use crate::report::{self, Page, SummaryRow, Table, mib};
 use crate::resp::Reply;
 use crate::server::{AofRewrite, Contestant, Launch, Place, Server, Sync};
 use crate::setup::{self, Setup};
@@ -150,17 +150,12 @@ fn write_page(setup: &Setup, flags: &Flags, keys: u64, samples: &[Vec<Sample>; H
     let spread = |index: usize, figure: fn(&Sample) -> f64| Spread::of(samples[index].iter().map(figure));
     let mut page = Page::new(setup, "memory", "Memory per key", &method);
     let rss = |index: usize| samples[index].iter().map(Sample::rss_per_key).collect::<Vec<f64>>();
-    page.checks(&[
-        Check {
-            claim: format!("RSS per key, resident, ÷ {}", peer::name()),
+    page.summary(&[
+        SummaryRow {
+            name: format!("RSS per key, resident, ÷ {}", peer::name()),
             measured: Spread::of_ratios(&rss(1), &rss(0)),
-            bound: Bound::AtMost(0.7),
         },
-        Check {
-            claim: "anonymous bytes per key, spilled".into(),
-            measured: spread(2, Sample::anonymous_per_key),
-            bound: Bound::AtMost(48.0),
-        },
+        SummaryRow { name: "anonymous bytes per key, spilled".into(), measured: spread(2, Sample::anonymous_per_key) },
     ]);
     page.figure("", figure(spread));
     let mut table =

@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::load::{self, Run};
 use crate::peer;
 use crate::procfs;
-use crate::report::{self, Bound, Check, Page, Table, mib, number};
+use crate::report::{self, Page, SummaryRow, Table, mib, number};
 use crate::resp::Reply;
 use crate::server::{AofRewrite, Contestant, Launch, Place, Server, Sync};
 use crate::setup::{self, Setup};
@@ -363,15 +363,15 @@ fn write_page(setup: &Setup, flags: &Flags, samples: &Samples, floor_us: Spread)
         Spread::of_ratios(&figures(who, event, |s| s.p999_us), &figures(who, Event::Quiet, |s| s.p999_us))
     };
     let mut page = Page::new(setup, "pauses", "Pauses", &method);
-    let checks = EVENTS.into_iter().skip(1).flat_map(|event| {
-        let claim = |what: &str| format!("larder, {}: {what}", event.name());
+    let summary = EVENTS.into_iter().skip(1).flat_map(|event| {
+        let row_name = |what: &str| format!("larder, {}: {what}", event.name());
         let peak = Spread::of(figures(1, event, |s| s.peak_ratio));
         [
-            Check { claim: claim("p99.9 ÷ quiet"), measured: to_quiet(1, event), bound: Bound::AtMost(3.0) },
-            Check { claim: claim("peak memory"), measured: peak, bound: Bound::AtMost(2.0) },
+            SummaryRow { name: row_name("p99.9 ÷ quiet"), measured: to_quiet(1, event) },
+            SummaryRow { name: row_name("peak memory"), measured: peak },
         ]
     });
-    page.checks(&checks.collect::<Vec<_>>());
+    page.summary(&summary.collect::<Vec<_>>());
     page.figure("", figure(|who, event| Spread::of(figures(who, event, |s| s.p999_us / 1000.0))));
     let mut table = Table::new(&[
         "during",

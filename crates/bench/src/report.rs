@@ -44,49 +44,19 @@ impl fmt::Display for Table {
     }
 }
 
-/// Which side of a bound is good.
-#[derive(Clone, Copy, Debug)]
-pub enum Bound {
-    /// Smaller is better.
-    AtMost(f64),
-    /// Larger is better.
-    AtLeast(f64),
-}
-
-/// A promise, and the measured figure.
-pub struct Check {
-    /// What is promised, without the number.
-    pub claim: String,
-    /// The figure. Its median is compared with the bound.
+/// One of the main results of a measurement.
+pub struct SummaryRow {
+    /// What was measured.
+    pub name: String,
+    /// The figure.
     pub measured: Spread,
-    /// The number.
-    pub bound: Bound,
 }
 
-impl Check {
-    /// Whether the promise is kept.
-    pub fn holds(&self) -> bool {
-        match self.bound {
-            Bound::AtMost(limit) => self.measured.median <= limit,
-            Bound::AtLeast(limit) => limit <= self.measured.median,
-        }
-    }
-
-    fn cells(&self) -> [String; 4] {
-        let bound = match self.bound {
-            Bound::AtMost(limit) => format!("at most {limit}"),
-            Bound::AtLeast(limit) => format!("at least {limit}"),
-        };
-        let verdict = if self.holds() { "yes" } else { "**no**" };
-        [self.claim.clone(), bound, self.measured.to_string(), verdict.into()]
-    }
-}
-
-/// A promise about a ratio of two loads, with the p99 latency of each in microseconds.
-pub struct Target {
-    /// The promise.
-    pub check: Check,
-    /// Of the dividend, and of the divisor.
+/// A main result that is a ratio of two loads.
+pub struct RatioRow {
+    /// The ratio.
+    pub ratio: SummaryRow,
+    /// The p99 latency of the dividend and of the divisor, in microseconds.
     pub p99_us: [Spread; 2],
 }
 
@@ -124,29 +94,29 @@ impl Page {
         let _ = write!(self.body, "\n### {heading}\n\n{about}{table}");
     }
 
-    /// Appends the list of promises; nothing when there are none.
-    pub fn checks(&mut self, checks: &[Check]) {
-        if checks.is_empty() {
-            return;
+    /// Appends the table of the main results, if there are any.
+    pub fn summary(&mut self, rows: &[SummaryRow]) {
+        let mut table = Table::new(&["figure", "measured"]);
+        for row in rows {
+            table.row([row.name.clone(), row.measured.to_string()]);
         }
-        let mut table = Table::new(&["target", "bound", "measured", "met"]);
-        for check in checks {
-            table.row(check.cells());
-        }
-        self.table("Targets", "Figures are medians with their range.", &table);
+        self.summary_table(&table);
     }
 
-    /// Appends a list of promises with their latencies; nothing when there are none.
-    pub fn targets(&mut self, targets: &[Target]) {
-        if targets.is_empty() {
-            return;
+    /// Appends the table of the main results with their latencies, if there are any.
+    pub fn summary_with_p99(&mut self, rows: &[RatioRow]) {
+        let mut table = Table::new(&["figure", "measured", "p99 ms", "p99 ms of the divisor"]);
+        for row in rows {
+            let p99_ms = row.p99_us.map(|p99_us| number(p99_us.median / 1000.0));
+            table.row([row.ratio.name.clone(), row.ratio.measured.to_string()].into_iter().chain(p99_ms));
         }
-        let mut table = Table::new(&["target", "bound", "measured", "met", "p99 ms", "p99 ms of the divisor"]);
-        for target in targets {
-            let p99_ms = target.p99_us.map(|p99_us| number(p99_us.median / 1000.0));
-            table.row(target.check.cells().into_iter().chain(p99_ms));
+        self.summary_table(&table);
+    }
+
+    fn summary_table(&mut self, table: &Table) {
+        if !table.rows.is_empty() {
+            self.table("Summary", "Figures are medians with their range.", table);
         }
-        self.table("Targets", "Figures are medians with their range.", &table);
     }
 
     /// Appends the ratios to the baseline: for each load its name, and the ratios of CPU, throughput and p99.
@@ -324,15 +294,6 @@ mod tests {
         ] {
             assert_eq!(date(unix_s), text);
         }
-    }
-
-    #[test]
-    fn a_bound_is_judged_by_the_median_and_from_its_side() {
-        let check = |median, bound| Check { claim: String::new(), measured: Spread::of([median]), bound };
-        assert!(check(0.6, Bound::AtMost(0.6)).holds());
-        assert!(!check(0.61, Bound::AtMost(0.6)).holds());
-        assert!(check(1.5, Bound::AtLeast(1.5)).holds());
-        assert!(!check(1.49, Bound::AtLeast(1.5)).holds());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::load;
 use crate::peer;
 use crate::procfs;
-use crate::report::{self, Bound, Check, Page, Table, mib};
+use crate::report::{self, Page, SummaryRow, Table, mib};
 use crate::server::{Contestant, Launch, Place, Server, Sync};
 use crate::setup::{self, Setup};
 use crate::stats::Spread;
@@ -140,19 +140,17 @@ fn write_page(setup: &Setup, flags: &Flags, keys: u64, samples: &Samples) -> Res
     );
     let times = |who: usize, moment: Moment| samples[who][moment as usize].iter().map(|s| s.ms).collect::<Vec<f64>>();
     let mut page = Page::new(setup, "restart", "Restart", &method);
-    let mut checks: Vec<Check> = [Moment::Killed, Moment::Stopped]
-        .map(|moment| Check {
-            claim: format!("time to restart after {}, ÷ {}", moment.name(), peer::name()),
+    let mut summary: Vec<SummaryRow> = [Moment::Killed, Moment::Stopped]
+        .map(|moment| SummaryRow {
+            name: format!("time to restart after {}, ÷ {}", moment.name(), peer::name()),
             measured: Spread::of_ratios(&times(1, moment), &times(0, moment)),
-            bound: Bound::AtMost(0.5),
         })
         .into();
-    checks.push(Check {
-        claim: "larder: overwritten, kill -9, ÷ kill -9 (it grows with keys, not with data written)".into(),
+    summary.push(SummaryRow {
+        name: "larder: overwritten, kill -9, ÷ kill -9 (it grows with keys, not with data written)".into(),
         measured: Spread::of_ratios(&times(1, Moment::OverwrittenKilled), &times(1, Moment::Killed)),
-        bound: Bound::AtMost(2.0),
     });
-    page.checks(&checks);
+    page.summary(&summary);
     page.figure("", figure(times));
     let mut table =
         Table::new(&["started after", "server", "ms", &format!("÷ {}", peer::name()), "data directory MiB"]);

@@ -13,7 +13,7 @@ use clap::Args;
 use self::client::S3Client;
 use crate::error::Error;
 use crate::procfs;
-use crate::report::{Bound, Check, Page, Table};
+use crate::report::{Page, SummaryRow, Table};
 use crate::server::{Contestant, Launch, Place, S3_KEY_ID, S3_SECRET, Server, Sync, free_port};
 use crate::setup::{Setup, progress, settle};
 use crate::stats::Spread;
@@ -155,7 +155,7 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
         larder.push(round(setup, flags, Contestant::Larder)?);
     }
     let mut table = Table::new(&["request", "minio requests/s", "larder requests/s", "minio CPU µs", "larder CPU µs"]);
-    let mut checks = Vec::new();
+    let mut summary = Vec::new();
     let names = SIZES.iter().flat_map(|(size, ..)| OPERATIONS.map(|operation| format!("{operation}, {size}")));
     for (at, name) in names.enumerate() {
         let column = |figure: fn(&Sample) -> f64| {
@@ -163,7 +163,7 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
         };
         let (speeds, cpus) = (column(|sample| sample.requests_per_second), column(|sample| sample.cpu_us));
         let measured = Spread::of_ratios(&cpus[1], &cpus[0]);
-        checks.push(Check { claim: format!("CPU time ÷ MinIO's: {name}"), bound: Bound::AtMost(0.5), measured });
+        summary.push(SummaryRow { name: format!("CPU time ÷ MinIO's: {name}"), measured });
         let cells = speeds.into_iter().chain(cpus).map(|figures| Spread::of(figures).to_string());
         table.row(std::iter::once(name).chain(cells));
     }
@@ -177,7 +177,7 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
         setup.scaled(flags.read_ms)
     );
     let mut page = Page::beside(setup, ("minio", &setup.minio_command), "s3", "The S3 API", &method);
-    page.checks(&checks);
+    page.summary(&summary);
     page.table("Requests", "CPU is the server's CPU time per request.", &table);
     page.write(setup)
 }

@@ -16,13 +16,13 @@ use self::nodes::{Kind, Nodes, SHARD_COUNT, Shards};
 use crate::client::Client;
 use crate::error::Error;
 use crate::peer;
-use crate::report::{Bound, Check, Page, Table};
+use crate::report::{Page, SummaryRow, Table};
 use crate::resp::{self, Reply};
 use crate::setup::{Setup, progress, settle};
 use crate::stats::Spread;
 
-/// Each number of nodes, and the target for its figures relative to the first.
-const SIZES: [(usize, f64); 3] = [(3, 1.0), (6, 0.6), (9, 0.45)];
+/// The numbers of nodes. Ratios are relative to the first.
+const SIZES: [usize; 3] = [3, 6, 9];
 const KINDS: [(Kind, &str); 3] = [
     (Kind::Redirecting, "Larder, cluster client"),
     (Kind::Routing, "Larder, plain client"),
@@ -121,24 +121,24 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     peer::identify(setup)?;
     let mut samples: BTreeMap<(&str, usize), Vec<Sample>> = BTreeMap::new();
     for number in 1..=setup.rounds() {
-        for ((kind, name), (size, _)) in KINDS.into_iter().flat_map(|kind| SIZES.map(|size| (kind, size))) {
+        for ((kind, name), size) in KINDS.into_iter().flat_map(|kind| SIZES.map(|size| (kind, size))) {
             progress(&format!("round {number} of {}: {name}, {size} nodes", setup.rounds()));
             samples.entry((name, size)).or_default().push(measure(setup, flags, kind, size)?);
         }
     }
     let mut table = Table::new(&["cluster", "nodes", "CPU µs per write", "÷ 3 nodes", "MiB above idle", "÷ 3 nodes"]);
-    let mut checks = Vec::new();
-    for ((kind, name), (size, target)) in KINDS.into_iter().flat_map(|kind| SIZES.map(|size| (kind, size))) {
+    let mut summary = Vec::new();
+    for ((kind, name), size) in KINDS.into_iter().flat_map(|kind| SIZES.map(|size| (kind, size))) {
         let mut cells = vec![name.to_owned(), size.to_string()];
         let figures: [(&str, Figure); 2] = [("CPU time", |one| one.cpu_us), ("memory", |one| one.mib)];
         for (what, figure) in figures {
             let [own, least] =
-                [size, SIZES[0].0].map(|size| samples[&(name, size)].iter().map(figure).collect::<Vec<_>>());
+                [size, SIZES[0]].map(|size| samples[&(name, size)].iter().map(figure).collect::<Vec<_>>());
             let measured = Spread::of_ratios(&own, &least);
             cells.extend([Spread::of(own).to_string(), measured.to_string()]);
-            if kind == Kind::Redirecting && size != SIZES[0].0 {
-                let claim = format!("{what} of the busiest node, {size} nodes ÷ 3 nodes");
-                checks.push(Check { claim, measured, bound: Bound::AtMost(target) });
+            if kind == Kind::Redirecting && size != SIZES[0] {
+                let row_name = format!("{what} of the busiest node, {size} nodes ÷ 3 nodes");
+                summary.push(SummaryRow { name: row_name, measured });
             }
         }
         table.row(cells);
@@ -153,7 +153,7 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
         flags.pipeline
     );
     let mut page = Page::beside(setup, ("peer", &setup.valkey_command), "shards", "More nodes", &method);
-    page.checks(&checks);
+    page.summary(&summary);
     let about = "The CPU time of the busiest node is divided by all writes of the cluster. With 48 replicas, some node has at \
                  least 0.5 of the shards on 6 nodes, and 0.375 on 9.";
     page.table("The busiest node", about, &table);

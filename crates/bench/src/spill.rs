@@ -9,7 +9,7 @@ use clap::Args;
 use crate::error::Error;
 use crate::load::{self, Run};
 use crate::procfs::{self, Memory};
-use crate::report::{Bound, Check, Page, Table, mib, number};
+use crate::report::{Page, SummaryRow, Table, mib, number};
 use crate::server::{Contestant, Launch, Place, Server, Sync};
 use crate::setup::{self, Setup};
 use crate::stats::Spread;
@@ -103,10 +103,9 @@ fn write_page(
     );
     let mut page = Page::with_versions(setup, &[], "spill", "More data than memory", &method);
     let anonymous_max = phases.iter().map(|phase| phase.memory.anonymous_bytes).max().unwrap_or(0);
-    page.checks(&[Check {
-        claim: "anonymous memory ÷ --maxmemory, at its largest after a phase".into(),
+    page.summary(&[SummaryRow {
+        name: "anonymous memory ÷ --maxmemory, at its largest after a phase".into(),
         measured: Spread::of([anonymous_max as f64 / (maxmemory_mib << 20) as f64]),
-        bound: Bound::AtMost(1.0),
     }]);
     let mut table = Table::new(&[
         "phase",

@@ -1,8 +1,8 @@
-//! The page of `cluster`, and its targets.
+//! The page of `cluster`.
 
 use super::{Cell, Flags, READ_CLIENTS, READ_VALUE_BYTES, Sample, Side};
 use crate::error::Error;
-use crate::report::{self, Bound, Check, Page, Table, Target, number};
+use crate::report::{self, Page, RatioRow, SummaryRow, Table, number};
 use crate::server::Contestant;
 use crate::setup::Setup;
 use crate::stats::Spread;
@@ -32,7 +32,7 @@ pub fn write(setup: &Setup, flags: &Flags, busy: f64, writes: &[Cell], reads: &[
     let mut versions = vec![("etcd", report::version(&setup.etcd_command))];
     versions.extend(flags.baseline.version());
     let mut page = Page::with_versions(setup, &versions, "cluster", "Replicated writes", &method);
-    page.targets(&targets(writes, reads));
+    page.summary_with_p99(&summary(writes, reads));
     page.figure("", figure(writes));
     for of_size in writes.chunk_by(|one, next| one.value_bytes == next.value_bytes) {
         let about = "Pipeline: requests in flight per client. One sync: the time to write 128 bytes and to sync them, \
@@ -169,28 +169,26 @@ fn figure(cells: &[Cell]) -> Figure {
     }
 }
 
-/// What is asked of Larder.
-fn targets(writes: &[Cell], reads: &[Cell]) -> Vec<Target> {
-    let target = |cell: &Cell, request: &str, what: &str, [side, to]: [Side; 2], figure: fn(&Sample) -> f64, bound| {
-        let claim = format!("{}: {what}", name(request, cell));
-        let check = Check { claim, measured: cell.ratio(side, to, figure), bound };
-        Target { check, p99_us: [side, to].map(|side| cell.spread(side, |s| s.p99_us)) }
+/// The main ratios: of CPU time to a single node, and of throughput to etcd.
+fn summary(writes: &[Cell], reads: &[Cell]) -> Vec<RatioRow> {
+    let row = |cell: &Cell, request: &str, what: &str, to: Side, figure: fn(&Sample) -> f64| RatioRow {
+        ratio: SummaryRow {
+            name: format!("{}: {what}", name(request, cell)),
+            measured: cell.ratio(Side::Leader, to, figure),
+        },
+        p99_us: [Side::Leader, to].map(|side| cell.spread(side, |s| s.p99_us)),
     };
-    let cpu = |cell: &Cell, request: &str, bound| {
-        target(cell, request, "CPU ÷ single node", [Side::Leader, Side::Single], |s| s.cpu_us, Bound::AtMost(bound))
-    };
-    let rate = |cell: &Cell, bound| {
-        target(cell, "SET", "writes/s ÷ etcd", [Side::Leader, Side::Etcd], |s| s.per_s, Bound::AtLeast(bound))
-    };
-    let mut targets = Vec::new();
+    let cpu = |cell: &Cell, request: &str| row(cell, request, "CPU ÷ single node", Side::Single, |s| s.cpu_us);
+    let rate = |cell: &Cell| row(cell, "SET", "writes/s ÷ etcd", Side::Etcd, |s| s.per_s);
+    let mut rows = Vec::new();
     for cell in writes {
         match (cell.clients, cell.pipeline) {
-            (1, 1) => targets.extend([cpu(cell, "SET", 4.0), rate(cell, 2.5)]),
-            (50, 1) => targets.push(cpu(cell, "SET", 1.8)),
+            (1, 1) => rows.extend([cpu(cell, "SET"), rate(cell)]),
+            (50, 1) => rows.push(cpu(cell, "SET")),
             (_, 1) => {}
-            _ => targets.push(rate(cell, 10.0)),
+            _ => rows.push(rate(cell)),
         }
     }
-    targets.extend(reads.iter().map(|cell| cpu(cell, "GET at the leader", 1.1)));
-    targets
+    rows.extend(reads.iter().map(|cell| cpu(cell, "GET at the leader")));
+    rows
 }

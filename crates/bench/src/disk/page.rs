@@ -1,10 +1,10 @@
-//! The section that `disk` writes: its method, targets and figures.
+//! The section that `disk` writes: its method, summary and figures.
 
 use super::cache::DROP_INTERVAL;
 use super::script::{CONNECTIONS, Op, RANGE_COUNT, ZIPF_EXPONENT};
 use super::{Flags, Row, SMALL_VALUE_BYTES, Sample};
 use crate::error::Error;
-use crate::report::{self, Bound, Check, Page, Table, mib, number};
+use crate::report::{self, Page, SummaryRow, Table, mib, number};
 use crate::setup::Setup;
 use crate::stats::Spread;
 use crate::workload::KEY_BYTES;
@@ -22,13 +22,13 @@ pub(super) fn write(setup: &Setup, flags: &Flags, rows: &[Row]) -> Result<(), Er
     let (name, title) =
         if flags.small_keys { ("small-keys", "Many small keys") } else { ("disk", "Commands on data on disk") };
     let mut page = Page::with_versions(setup, &facts, name, title, &method(setup, flags));
-    let mut checks: Vec<_> = rows.iter().filter_map(|row| throughput_check(flags, row)).collect();
+    let mut summary: Vec<_> = rows.iter().filter_map(throughput_summary).collect();
     if flags.small_keys {
-        checks.extend(space_check(rows));
+        summary.extend(space_summary(rows));
     } else {
-        checks.extend(rows.iter().filter_map(|row| written_check(flags, row)));
+        summary.extend(rows.iter().filter_map(|row| written_summary(flags, row)));
     }
-    page.checks(&checks);
+    page.summary(&summary);
     let mut table =
         Table::new(&["load", "server", "thousand/s", "CPU µs", "p99 ms", "bytes read", "bytes written", "disk MiB"]);
     for row in rows {
@@ -47,7 +47,7 @@ pub(super) fn write(setup: &Setup, flags: &Flags, rows: &[Row]) -> Result<(), Er
         }
     }
     let about = "CPU time and bytes are per request, and count until the server is idle again. Bytes are means, here and \
-                 in the targets, because compaction comes in bursts. Disk space is the largest after a run.";
+                 in the summary, because compaction comes in bursts. Disk space is the largest after a run.";
     page.table("Figures", about, &table);
     page.write(setup)
 }
@@ -91,33 +91,28 @@ fn ratio(row: &Row, figure: fn(&Sample) -> f64) -> Option<Spread> {
     Some(Spread::of(larder.iter().zip(kvrocks).map(|(ours, theirs)| figure(ours) / figure(theirs))))
 }
 
-fn throughput_check(flags: &Flags, row: &Row) -> Option<Check> {
-    Some(Check {
-        claim: format!("{}: throughput ÷ Kvrocks", row.load),
+fn throughput_summary(row: &Row) -> Option<SummaryRow> {
+    Some(SummaryRow {
+        name: format!("{}: throughput ÷ Kvrocks", row.load),
         measured: ratio(row, |sample| sample.throughput)?,
-        bound: Bound::AtLeast(match row.load.op {
-            Op::Set if flags.small_keys => 0.8,
-            Op::Set | Op::SetNew | Op::Hset | Op::Zadd => 1.0,
-            _ => 1.5,
-        }),
     })
 }
 
 /// Later loads add keys, and the faster server gets more of them.
-fn space_check(rows: &[Row]) -> Option<Check> {
+fn space_summary(rows: &[Row]) -> Option<SummaryRow> {
     let measured = ratio(rows.iter().rfind(|row| row.load.op == Op::Set)?, |sample| sample.disk_bytes as f64)?;
-    Some(Check { claim: "disk space after the overwrites ÷ Kvrocks".into(), measured, bound: Bound::AtMost(1.3) })
+    Some(SummaryRow { name: "disk space after the overwrites ÷ Kvrocks".into(), measured })
 }
 
-fn written_check(flags: &Flags, row: &Row) -> Option<Check> {
-    let (claim, divisor, bound) = match row.load.op {
-        Op::Set | Op::Hset => ("KiB written per request", 1024.0, 16.0),
+fn written_summary(flags: &Flags, row: &Row) -> Option<SummaryRow> {
+    let (what, divisor) = match row.load.op {
+        Op::Set | Op::Hset => ("KiB written per request", 1024.0),
         // The pages of the member, of its old score and of its new score.
-        Op::Zadd => ("KiB written for each of its three pages", 3.0 * 1024.0, 16.0),
+        Op::Zadd => ("KiB written for each of its three pages", 3.0 * 1024.0),
         // Every second request appends.
-        Op::RpushLpop | Op::XaddXrange => ("bytes written ÷ appended", flags.element_bytes as f64 / 2.0, 3.0),
+        Op::RpushLpop | Op::XaddXrange => ("bytes written ÷ appended", flags.element_bytes as f64 / 2.0),
         Op::SetNew | Op::Get | Op::Hget | Op::Sismember | Op::Zscore | Op::Zrank => return None,
     };
     let measured = Spread::of([mean(&row.samples[0], |sample| sample.written_bytes) / divisor]);
-    Some(Check { claim: format!("{}: {claim}", row.load), measured, bound: Bound::AtMost(bound) })
+    Some(SummaryRow { name: format!("{}: {what}", row.load), measured })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::synced::{SYNCED_VALUE_BYTES, Synced};
 use super::{AHEAD_OPS, Flags, OPERATIONS, Operation, Size, TURN_OPS};
 use crate::error::Error;
-use crate::report::{self, Bound, Check, Page, Table, number};
+use crate::report::{self, Page, SummaryRow, Table, number};
 use crate::server::Contestant;
 use crate::setup::Setup;
 use crate::stats::Spread;
@@ -18,16 +18,6 @@ pub const PUBLISHED_SYNCED_PUT: Duration = Duration::from_micros(3700);
 pub const DEVICES: [&str; 2] = ["as it is", "syncs of 3.7 ms"];
 
 impl Operation {
-    /// The promise for this operation, if there is one.
-    fn ns_max(self, value_bytes: usize) -> Option<f64> {
-        match (self, value_bytes) {
-            (Self::GetOne, 128) => Some(150.0),
-            (Self::GetOne, 32768) => Some(7400.0),
-            (Self::PutOne, 128) => Some(1000.0),
-            _ => None,
-        }
-    }
-
     /// The published figure of the other store.
     fn published_ns(self, value_bytes: usize) -> Option<f64> {
         match (self, value_bytes) {
@@ -52,7 +42,7 @@ pub fn write(setup: &Setup, flags: &Flags, sizes: &[Size], synced: &[Synced; 2])
          until its put is on the disk before the next one."
     );
     let mut page = Page::with_versions(setup, &[], "engine", "The engine alone", &method);
-    page.checks(&checks(flags, sizes, synced));
+    page.summary(&summary_rows(flags, sizes, synced));
     page.figure("", figure(flags, sizes, synced));
     page.table(
         "Get and put",
@@ -106,28 +96,24 @@ fn synced_table(flags: &Flags, synced: &[Synced; 2]) -> Table {
     table
 }
 
-/// The promises, with what was measured.
-fn checks(flags: &Flags, sizes: &[Size], synced: &[Synced; 2]) -> Vec<Check> {
-    let mut checks = Vec::new();
+/// The operations for which the other store publishes a figure, and the gain from sharing a sync.
+fn summary_rows(flags: &Flags, sizes: &[Size], synced: &[Synced; 2]) -> Vec<SummaryRow> {
+    let mut summary = Vec::new();
     for size in sizes {
         for operation in OPERATIONS {
-            if let Some(ns_max) = operation.ns_max(size.value_bytes) {
-                checks.push(Check {
-                    claim: format!("{} of {} B, ns", operation.name(), size.value_bytes),
+            if operation.published_ns(size.value_bytes).is_some() {
+                summary.push(SummaryRow {
+                    name: format!("{} of {} B, ns", operation.name(), size.value_bytes),
                     measured: size.median_ns(operation),
-                    bound: Bound::AtMost(ns_max),
                 });
             }
         }
     }
-    if flags.writers == 64 {
-        checks.extend(DEVICES.iter().zip(synced).map(|(device, synced)| Check {
-            claim: format!("synced puts of 64 writers ÷ those of one, device {device}"),
-            measured: Spread::of_ratios(&synced.many, &synced.one),
-            bound: Bound::AtLeast(30.0),
-        }));
-    }
-    checks
+    summary.extend(DEVICES.iter().zip(synced).map(|(device, synced)| SummaryRow {
+        name: format!("synced puts of {} writers ÷ those of one, device {device}", flags.writers),
+        measured: Spread::of_ratios(&synced.many, &synced.one),
+    }));
+    summary
 }
 
 /// A panel for each value size, because their scales differ, and one for synced puts.

@@ -12,7 +12,7 @@ use journal::{Position, SyncMode};
 use super::AHEAD_OPS;
 use super::node::{EngineNode, Hands};
 use crate::error::Error;
-use crate::report::{Bound, Check, Page, Table};
+use crate::report::{Page, SummaryRow, Table};
 use crate::setup::Setup;
 use crate::stats::Spread;
 use crate::workload::{Op, Random, key};
@@ -26,7 +26,6 @@ const TURN_OPS: usize = TURN_PIPELINES * AHEAD_OPS;
 const ROUND_RUNS: u64 = 10;
 /// Turns of each thread in one run.
 const RUN_TURNS: u64 = 200;
-const SHARE_OF_SEPARATE_MIN: f64 = 0.95;
 const SWAP_TIME: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy)]
@@ -53,7 +52,7 @@ struct Round {
 /// Measures and writes the section `threads`.
 pub fn run(setup: &Setup) -> Result<(), Error> {
     let engines = [start_filled(setup)?, start_filled(setup)?];
-    let (mut checks, mut write_ns) = (Vec::new(), Vec::new());
+    let (mut summary, mut write_ns) = (Vec::new(), Vec::new());
     let mut rates =
         Table::new(&["request", "one thread, thousand/s", "two threads ÷ one", "two separate nodes ÷ one thread"]);
     for load in LOADS {
@@ -66,9 +65,9 @@ pub fn run(setup: &Setup) -> Result<(), Error> {
             Spread::of_ratios(&separate, &one).to_string(),
         ]);
         if load.key_count > 1 {
-            let claim = format!("{}: throughput of two threads on one node ÷ on separate nodes", load.name);
+            let name = format!("{}: throughput of two threads on one node ÷ on separate nodes", load.name);
             let measured = Spread::of_ratios(&two, &separate);
-            checks.push(Check { claim, measured, bound: Bound::AtLeast(SHARE_OF_SEPARATE_MIN) });
+            summary.push(SummaryRow { name, measured });
         }
         write_ns.extend(rounds.iter().filter(|_| load.op.writes()).map(|round| round.write_ns));
     }
@@ -85,7 +84,7 @@ pub fn run(setup: &Setup) -> Result<(), Error> {
         VALUE.len()
     );
     let mut page = Page::with_versions(setup, &[], "threads", "The engine on two cores", &method);
-    page.checks(&checks);
+    page.summary(&summary);
     page.table("Throughput", "Readers of one key take turns at the lock of its partition.", &rates);
     let about = "Two steps of a SET are done by one worker of a shard at a time. They overlap, so the slower one limits the \
                  shard, however many cores there are. A reservation is timed as a compare-and-swap of a word that the other \

@@ -6,7 +6,7 @@ use super::broker::Broker;
 use super::{Compared, Flags, Load};
 use crate::error::Error;
 use crate::peer;
-use crate::report::{self, Bound, Check, Page, Table};
+use crate::report::{self, Page, SummaryRow, Table};
 use crate::setup::Setup;
 use crate::stats::Spread;
 
@@ -30,7 +30,7 @@ pub fn write(setup: &Setup, flags: &Flags, busy: f64, compared: &[Compared], syn
     );
     let title = "Jobs added, taken and acknowledged";
     let mut page = Page::with_versions(setup, &versions(setup, flags), "queues", title, &method);
-    page.checks(&checks(flags, compared));
+    page.summary(&summary_rows(flags, compared));
     for body_bytes in &flags.body_bytes {
         let of_size: Vec<&Compared> = compared.iter().filter(|one| one.load.body_bytes == *body_bytes).collect();
         page.table(&format!("Jobs of {body_bytes} bytes"), "", &table(flags, &of_size));
@@ -78,9 +78,9 @@ fn table(flags: &Flags, compared: &[&Compared]) -> Table {
     table
 }
 
-/// The goals, for 100 jobs in flight.
-fn checks(flags: &Flags, compared: &[Compared]) -> Vec<Check> {
-    let mut checks = Vec::new();
+/// The ratios to the other brokers, for 100 jobs in flight.
+fn summary_rows(flags: &Flags, compared: &[Compared]) -> Vec<SummaryRow> {
+    let mut summary = Vec::new();
     for one in compared.iter().filter(|one| one.load.in_flight == 100) {
         let Load { connections, body_bytes, .. } = one.load;
         let under = format!("{connections} × 100 jobs of {body_bytes} bytes");
@@ -88,19 +88,17 @@ fn checks(flags: &Flags, compared: &[Compared]) -> Vec<Check> {
         for (index, broker) in brokers.iter().enumerate().filter(|(_, broker)| broker.equal() != **broker) {
             let name = broker.name();
             let equal = brokers.iter().position(|other| *other == broker.equal()).expect("it was measured, too");
-            checks.push(Check {
-                claim: format!("{under}: jobs/s ÷ {name}"),
+            summary.push(SummaryRow {
+                name: format!("{under}: jobs/s ÷ {name}"),
                 measured: one.ratio(equal, index, |sample| sample.jobs_per_s),
-                bound: Bound::AtLeast(1.0),
             });
             if name.starts_with("RabbitMQ") {
-                checks.push(Check {
-                    claim: format!("{under}: CPU ÷ {name}"),
+                summary.push(SummaryRow {
+                    name: format!("{under}: CPU ÷ {name}"),
                     measured: one.ratio(equal, index, |sample| sample.cpu_us),
-                    bound: Bound::AtMost(0.2),
                 });
             }
         }
     }
-    checks
+    summary
 }

@@ -9,7 +9,7 @@ use hdrhistogram::Histogram;
 use super::nodes::{Kind, Nodes, Shards};
 use crate::error::Error;
 use crate::load::{Script, Until, run_closed};
-use crate::report::{Bound, Check, Page, Table};
+use crate::report::{Page, SummaryRow, Table};
 use crate::resp;
 use crate::setup::{Setup, progress};
 use crate::stats::Spread;
@@ -23,25 +23,26 @@ const VALUE: [u8; 64] = [b'v'; 64];
 const LOADS: [(&str, u64); 4] = [("SET", 1), ("SET", 16), ("GET", 1), ("GET", 16)];
 const RUN_TIME: Duration = Duration::from_secs(3);
 
-/// A cluster, and the targets for its busiest node without and with pipelines, relative to the first one.
+/// A cluster that is measured.
 struct Layout {
     name: &'static str,
     kind: Kind,
     node_count: usize,
     shards: Shards,
-    bounds: Option<[f64; 2]>,
+    /// Whether the summary compares its busiest node with that of the first layout.
+    is_in_summary: bool,
 }
 
-const fn spread(name: &'static str, node_count: usize, bounds: Option<[f64; 2]>) -> Layout {
-    Layout { name, kind: Kind::Routing, node_count, shards: Shards::Default, bounds }
+const fn spread(name: &'static str, node_count: usize) -> Layout {
+    Layout { name, kind: Kind::Routing, node_count, shards: Shards::Default, is_in_summary: true }
 }
 
 const LAYOUTS: [Layout; 5] = [
-    Layout { shards: Shards::Whole, ..spread("whole, 3 nodes", 3, None) },
-    spread("spread, 3 nodes", 3, Some([1.1, 1.1])),
-    spread("spread, 6 nodes", 6, None),
-    spread("spread, 9 nodes", 9, Some([0.5, 0.6])),
-    Layout { kind: Kind::Redirecting, ..spread("spread, 9 nodes, cluster clients", 9, Some([0.4, 0.4])) },
+    Layout { shards: Shards::Whole, is_in_summary: false, ..spread("whole, 3 nodes", 3) },
+    spread("spread, 3 nodes", 3),
+    Layout { is_in_summary: false, ..spread("spread, 6 nodes", 6) },
+    spread("spread, 9 nodes", 9),
+    Layout { kind: Kind::Redirecting, ..spread("spread, 9 nodes, cluster clients", 9) },
 ];
 const IDLE_SHARD_COUNT: u16 = 64;
 /// The threads that the splits have needed end within this time.
@@ -148,7 +149,7 @@ fn measure(setup: &Setup, layout: &Layout) -> Result<Sample, Error> {
     })
 }
 
-fn idle_checks(setup: &Setup) -> Result<[Check; 3], Error> {
+fn idle_summary(setup: &Setup) -> Result<[SummaryRow; 3], Error> {
     let nodes = Nodes::start(setup, Kind::Routing, 3, Shards::Fixed(IDLE_SHARD_COUNT))?;
     thread::sleep(IDLE_TIME);
     let cpu = cpu_during(&nodes, || {
@@ -158,11 +159,10 @@ fn idle_checks(setup: &Setup) -> Result<[Check; 3], Error> {
     let (threads, mib): (Vec<f64>, Vec<f64>) =
         nodes.threads_and_disk_bytes().map(|(threads, bytes)| (threads as f64, (bytes >> 20) as f64)).unzip();
     let percent = cpu.iter().map(|seconds| 100.0 * seconds / IDLE_TIME.as_secs_f64()).collect();
-    let figures = [("threads", threads, 40.0), ("percent of a core", percent, 3.0), ("MiB of disk", mib, 400.0)];
-    Ok(figures.map(|(what, of_nodes, bound)| Check {
-        claim: format!("{what} of an idle, empty node with {IDLE_SHARD_COUNT} shards"),
+    let figures = [("threads", threads), ("percent of a core", percent), ("MiB of disk", mib)];
+    Ok(figures.map(|(what, of_nodes)| SummaryRow {
+        name: format!("{what} of an idle, empty node with {IDLE_SHARD_COUNT} shards"),
         measured: Spread::of(of_nodes),
-        bound: Bound::AtMost(bound),
     }))
 }
 
@@ -178,7 +178,7 @@ pub(super) fn run(setup: &Setup) -> Result<(), Error> {
     let mut cpu =
         Table::new(&["database", "SET", "SET, pipelines of 16", "GET", "GET, pipelines of 16", "SET ÷ mean node"]);
     let mut latency = Table::new(&["database", "p50 ms", "p99 ms"]);
-    let mut checks = Vec::new();
+    let mut summary = Vec::new();
     let busiest = |samples: &[Sample], load: usize| samples.iter().map(|one| one.busiest_us[load]).collect::<Vec<_>>();
     for (layout, own) in LAYOUTS.iter().zip(&samples) {
         let row = |spreads: Vec<Spread>| -> Vec<String> {
@@ -190,14 +190,13 @@ pub(super) fn run(setup: &Setup) -> Result<(), Error> {
             .map(|at| Spread::of(own.iter().map(|one| one.latency_ms[at]).collect::<Vec<_>>()))
             .collect()));
         for (load, (command, depth)) in LOADS.into_iter().enumerate() {
-            checks.extend(layout.bounds.map(|bounds| Check {
-                claim: format!("{command}, pipeline {depth}: {} ÷ whole", layout.name),
+            summary.extend(layout.is_in_summary.then(|| SummaryRow {
+                name: format!("{command}, pipeline {depth}: {} ÷ whole", layout.name),
                 measured: Spread::of_ratios(&busiest(own, load), &busiest(&samples[0], load)),
-                bound: Bound::AtMost(bounds[usize::from(1 < depth)]),
             }));
         }
     }
-    checks.extend(idle_checks(setup)?);
+    summary.extend(idle_summary(setup)?);
     let method = format!(
         "{CLIENT_COUNT} connections, divided among all nodes, use {KEY_COUNT} random keys with values of {} bytes for {RUN_TIME:?}. \
          A cluster client sends each node only the keys of the shards that it leads. Every write is synced on a majority. All nodes \
@@ -205,7 +204,7 @@ pub(super) fn run(setup: &Setup) -> Result<(), Error> {
         VALUE.len()
     );
     let mut page = Page::with_versions(setup, &[], "shards-cost", "More shards", &method);
-    page.checks(&checks);
+    page.summary(&summary);
     page.table(
         "Whole and spread databases",
         "The CPU µs of the busiest node are divided by all requests of the cluster.",
