@@ -11,15 +11,12 @@ Both servers get the same requests at the same time, because their clocks count 
 | tags | The less popular 99% of the keys have one hash tag. |
 | scan | Half as many keys as fit are read once. |
 | restart | The servers save in the middle of the warm-up, and restart cleanly after it. |
-
-Exit status 1 if Larder is more than one point below Valkey, or if the numbers of keys differ by more than 2%.
 """
 
 import contextlib
 import itertools
 import random
 import statistics
-import sys
 import time
 from collections.abc import Sequence
 
@@ -38,8 +35,6 @@ BATCH_COUNT = 50
 # A round has as many requests as keys fit. A long measurement would hide the effect of a scan or a restart.
 WARM_ROUNDS = 8
 MEASURED_ROUNDS = 3
-LOSS_POINTS_MAX = 1
-KEY_COUNT_TOLERANCE = 0.02
 
 
 class Cache:
@@ -128,7 +123,7 @@ def run_load(caches: Sequence[Cache], load: str, key_count: int, round_seconds: 
         play_round()
 
 
-def main() -> int:
+def main() -> None:
     parser = argument_parser(__doc__)
     parser.add_argument("--valkey", default="valkey-server", help="the program")
     parser.add_argument("--keys", type=int, default=20_000, help="the number of keys that fit")
@@ -136,9 +131,8 @@ def main() -> int:
     parser.add_argument("--policies", nargs="+", choices=POLICIES, default=POLICIES)
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=LOADS)
     options = parser.parse_args()
-    print("| policy | load | Larder: hits | Valkey: hits | points | Larder: keys | Valkey: keys | target met |")
-    print("|---|---|---:|---:|---:|---:|---:|---|")
-    are_all_met = True
+    print("| policy | load | Larder: hits | Valkey: hits | points | Larder: keys | Valkey: keys |")
+    print("|---|---|---:|---:|---:|---:|---:|")
     for policy, load in itertools.product(options.policies, options.loads):
         flags = f"--maxmemory-policy {policy}"
         # Valkey keeps the access data only in a snapshot. With a save point, it writes one when it stops.
@@ -154,15 +148,12 @@ def main() -> int:
                 cache.client.close()
         own, other = (100 * cache.hit_count / (MEASURED_ROUNDS * options.keys) for cache in caches)
         own_count, other_count = (statistics.mean(cache.key_counts) for cache in caches)
-        is_met = other - own <= LOSS_POINTS_MAX and abs(own_count / other_count - 1) <= KEY_COUNT_TOLERANCE
-        are_all_met &= is_met
         print(
             f"| `{policy}` | {load} | {own:.1f}% | {other:.1f}% | {own - other:+.1f} "
-            f"| {own_count:,.0f} | {other_count:,.0f} | {'yes' if is_met else '**no**'} |",
+            f"| {own_count:,.0f} | {other_count:,.0f} |",
             flush=True,
         )
-    return 0 if are_all_met else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

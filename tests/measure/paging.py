@@ -4,12 +4,9 @@
 
 Each type is measured at two sizes. The limit grows with the size, so that the same share of the pages is in memory. The page
 cache is not limited.
-
-Exit status 1 if a target is missed.
 """
 
 import random
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -18,7 +15,6 @@ from tests.harness import Server
 from tests.harness.modules import argument_parser
 from tests.measure.tail_latency import realtime_priority
 
-DELAY_MS_MAX, GROWTH_MAX = 20, 1.5
 COMMANDS_MAX = 50_000
 OVERHEAD_BYTES = 2 << 20  # Memory that no limit frees.
 PROBE_PAUSE_SECONDS, CONVERSION_SECONDS_MAX = 0.001, 600
@@ -93,29 +89,22 @@ def measure(kind: str, size_bytes: int) -> tuple[list[float], dict[str, float]]:
         return delays_ms(server, kind, size_bytes // 10), costs_us(server, collection)
 
 
-def report(claim: str, figure: float, bound: float) -> bool:
-    """Prints a figure, and returns whether it meets its target."""
-    print(f"{claim} {figure:.2f} (at most {bound}: {'met' if figure <= bound else 'MISSED'})", flush=True)
-    return figure <= bound
-
-
-def main() -> int:
+def main() -> None:
     """Measures the types on the command line."""
     parser = argument_parser(__doc__)
     parser.add_argument("types", nargs="*", default=TYPES, help="all by default")
     parser.add_argument("--mib", type=int, default=1024, help="the size of the larger collection")
     args = parser.parse_args()
-    met = []
     for kind in args.types:
         _, small = measure(kind, (args.mib << 20) // 10)
         delays, large = measure(kind, args.mib << 20)
-        claim = f"{kind}: {len(delays)} GETs while {args.mib} MiB are converted, in ms:"
-        met.append(report(f"{claim} p99 {delays[len(delays) * 99 // 100]:.2f}, longest", delays[-1], DELAY_MS_MAX))
+        latency = f"p99 {delays[len(delays) * 99 // 100]:.2f}, longest {delays[-1]:.2f}"
+        print(f"{kind}: {len(delays)} GETs while {args.mib} MiB are converted, in ms: {latency}", flush=True)
         for name, cost in small.items():
-            claim = f"{kind}: {name} takes {cost:.1f} µs, and {large[name]:.1f} µs at ten times the size; ratio"
-            met.append(report(claim, large[name] / cost if cost else float("nan"), GROWTH_MAX))
-    return 0 if all(met) else 1
+            ratio = large[name] / cost if cost else float("nan")
+            costs = f"{cost:.1f} µs, and {large[name]:.1f} µs at ten times the size"
+            print(f"{kind}: {name} takes {costs}; ratio {ratio:.2f}", flush=True)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

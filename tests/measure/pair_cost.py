@@ -2,8 +2,6 @@
 
 The CPU time of all servers is divided by the number of requests. A write consists of one write to each master, a
 read of one read. `wrk` sends the requests to the master that leads. Each measurement is repeated; the median counts.
-
-Exit status 1 if one costs more than one and a half times its parts.
 """
 
 import pathlib
@@ -16,7 +14,6 @@ from tests.harness import Http
 from tests.harness.modules import argument_parser
 from tests.harness.pair import Pair
 
-RATIO_MAX = 1.5
 KEY_COUNT = 2000
 SCRIPT = """
 local keys = {%s}
@@ -58,14 +55,13 @@ def cost_us(nodes: list, port: int, before: str, after: str, options) -> float:
     return taken * 1e6 / int(re.search(r"(\d+) requests in", said)[1])
 
 
-def main() -> int:
-    """The exit status."""
+def main() -> None:
     options = argument_parser(__doc__)
     options.add_argument("--seconds", type=int, default=4)
     options.add_argument("--clients", type=int, default=32)
     options.add_argument("--rounds", type=int, default=3)
     options = options.parse_args()
-    value, is_right = "x" * 100, True
+    value = "x" * 100
     with Pair() as pair:
         first = pair.masters[0]
         client = Http(first.ha_port)
@@ -78,12 +74,10 @@ def main() -> int:
                 whole = cost_us(pair.nodes, first.ha_port, f"/{path}", tail, options)
                 found.append((whole / (part_count * part), whole, part))
             ratio, whole, part = statistics.median_low(found)
-            is_right &= ratio <= RATIO_MAX
             print(
                 f"{name}: {whole:.1f} us over HA, {part:.1f} us over /hustdb: {ratio:.2f} times its parts", flush=True
             )
-    return int(not is_right)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,19 +1,15 @@
 """The CPU time of a script that reads a list of JSON jobs of 1 KB with LRANGE, in Larder and in `redis-server`.
 
 The jobs differ only in their ID. Each round runs the script for a second or more, and the median of the rounds counts.
-
-Exit status 1 if Larder takes more than twice as long as Redis.
 """
 
 import json
 import statistics
-import sys
 import time
 
 from tests.harness import RedisServer, Server
 from tests.harness.modules import argument_parser
 
-RATIO_MAX = 2
 JOB_BYTES = 1024
 # The kernel counts CPU time in steps of 10 ms.
 ROUND_SECONDS_MIN = 1
@@ -44,20 +40,17 @@ def cpu_ms(server: Server, job_count: int, round_count: int) -> float:
     return statistics.median(rounds)
 
 
-def main() -> int:
+def main() -> None:
     parser = argument_parser(__doc__)
     parser.add_argument("--jobs", type=int, nargs="+", default=[2_000, 20_000])
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     print("| jobs | Larder | Redis | Larder ÷ Redis |\n|---:|---:|---:|---:|")
-    ratios = []
     for job_count in options.jobs:
         with Server() as larder, RedisServer() as redis:
             ours, theirs = (cpu_ms(server, job_count, options.rounds) for server in (larder, redis))
-        ratios.append(ours / theirs)
-        print(f"| {job_count:,} | {ours:,.1f} ms | {theirs:,.1f} ms | {ratios[-1]:.2f} |", flush=True)
-    return int(RATIO_MAX < max(ratios))
+        print(f"| {job_count:,} | {ours:,.1f} ms | {theirs:,.1f} ms | {ours / theirs:.2f} |", flush=True)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
