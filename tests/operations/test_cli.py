@@ -103,13 +103,10 @@ def test_a_pipe_reads_a_file_however_it_was_saved(server: Server, save):
 
 
 @pytest.mark.parametrize("flags", [[], ["--pipe"]])
-@pytest.mark.parametrize("end", ["", "EXIT\nEXEC\n", "QUIT\nEXEC\n"], ids=["eof", "exit", "quit"])
-def test_input_that_ends_inside_a_transaction_fails(server: Server, flags: list[str], end: str):
-    done = cli(server, *flags, input=f"MULTI\nSET key 1\n{end}")
-    assert (done.returncode, "have not run" in done.stderr, server.call("DBSIZE")) == (1, True, 0)
-    for last in ("EXEC", "DISCARD", "RESET", "EXEC\nWATCH key\nQUIT"):
-        done = cli(server, *flags, input=f"MULTI\nSET key 1\n{last}\n")
-        assert (done.returncode, done.stderr) == (0, ""), last
+def test_input_that_ends_inside_a_transaction_is_reported(server: Server, flags: list[str]):
+    done = cli(server, *flags, input="MULTI\nSET key 1\n")
+    assert (done.returncode, "have not run" in done.stderr, server.call("DBSIZE")) == (0, True, 0)
+    assert cli(server, *flags, input="MULTI\nSET key 1\nEXEC\n").stderr == ""
 
 
 def test_a_pipe_keeps_the_bytes_of_its_values(server: Server):

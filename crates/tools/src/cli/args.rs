@@ -164,7 +164,7 @@ fn mode_of(matches: &ArgMatches) -> Mode {
 }
 
 const HELP: &str = "\
-Except at the prompt, the exit status is 1 if any reply is an error, or if the input ends between MULTI and EXEC.
+Except at the prompt, the exit status is 1 if any reply is an error.
 
 Examples:
   larder cli                                    a prompt with history, completion and hints

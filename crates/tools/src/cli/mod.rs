@@ -38,16 +38,11 @@ use std::path::Path;
 
 const SETUP_REFUSED: &str = "later commands may depend on this one, which has failed";
 
-/// Runs the commands, and writes their replies. Except at the prompt, it fails if any reply is an error, or if the input ends
-/// inside a transaction.
+/// Runs the commands, and writes their replies. Except at the prompt, it fails if any reply is an error.
 pub fn run(request: &CliRequest, loaded: &Loaded, out: &mut dyn Write) -> Exit {
     let mut session = Session::new(request, &loaded.settings);
     let outcome = session.connect().map_err(Error::Server).and_then(|()| match &request.mode {
-        Mode::Lines if io::stdin().is_terminal() => prompt::run(&mut session, request.has_history, out).inspect(|_| {
-            if let Err(error) = session.end_input() {
-                eprintln!("larder: {}", session.describe(&error));
-            }
-        }),
+        Mode::Lines if io::stdin().is_terminal() => prompt::run(&mut session, request.has_history, out),
         Mode::Lines => run_lines(&mut session, out),
         Mode::Command(words) => run_one(&mut session, words, request.appends_input, out),
         Mode::Eval(path, words) => run_one(&mut session, &eval_command(path, words)?, request.appends_input, out),
@@ -55,6 +50,10 @@ pub fn run(request: &CliRequest, loaded: &Loaded, out: &mut dyn Write) -> Exit {
         Mode::Scan(scan) => scan::run(&mut session, scan, request.format, out),
         Mode::BigKeys(scan) => big_keys::run(&mut session, scan, out),
     });
+    // The status stays 0, as in `redis-cli`.
+    if outcome.is_ok() && session.is_in_transaction() && matches!(request.mode, Mode::Lines | Mode::Pipe) {
+        eprintln!("larder: the input has ended before EXEC, so the commands after MULTI have not run");
+    }
     match outcome {
         Ok(Outcome::Done) => Exit::Success,
         Ok(Outcome::Refused | Outcome::SetupRefused) => Exit::Failed,
@@ -106,5 +105,5 @@ fn run_lines(session: &mut Session<'_>, out: &mut dyn Write) -> Result<Outcome, 
             Outcome::SetupRefused => return Err(input.stopped(SETUP_REFUSED)),
         }
     }
-    session.end_input().map(|()| outcome)
+    Ok(outcome)
 }

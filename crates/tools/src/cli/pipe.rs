@@ -32,7 +32,6 @@ pub(super) fn run(session: &mut Session<'_>, out: &mut dyn Write) -> Result<Outc
     let totals = format!("errors: {}, replies: {}", pipe.error_count, pipe.reply_count);
     let printed = writeln!(out, "{}{totals}", if ended.is_ok() { complete } else { "" });
     ended?;
-    session.end_input()?;
     if 0 < pipe.error_count {
         return Ok(Outcome::Refused);
     }

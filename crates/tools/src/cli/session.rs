@@ -169,13 +169,8 @@ impl<'s> Session<'s> {
         self.end_transaction();
     }
 
-    /// Fails if the input has left a transaction open, whose commands the server now discards.
-    pub fn end_input(&self) -> Result<(), Error> {
-        if self.is_in_transaction {
-            let why = "the input has ended before EXEC, so the commands after MULTI have not run";
-            return Err(Error::Input(why.to_owned()));
-        }
-        Ok(())
+    pub(super) fn is_in_transaction(&self) -> bool {
+        self.is_in_transaction
     }
 
     fn end_transaction(&mut self) {
@@ -310,8 +305,7 @@ impl<'s> Session<'s> {
                 (self.db, self.uses_resp3) = (0, false);
                 self.end_transaction();
             }
-            // An open transaction stays noted, so that it is reported.
-            (b"quit", _) => self.connection = None,
+            (b"quit", _) => self.disconnect(),
             _ => {}
         }
     }
