@@ -66,10 +66,8 @@ fn reserve_memory(server: &Server) -> io::Result<Option<(Promise, Charge)>> {
     if env::cgroup::mapped_bytes_max().is_some() {
         return Ok(None);
     }
-    let nodes = server.shards().local_nodes(&server.node);
-    let data_bytes: u64 = nodes.iter().map(|node| node.data_bytes()).sum();
-    let unspillable_bytes: u64 = nodes.iter().map(|node| node.unspillable_bytes()).sum();
-    let loaded_bytes = export_maxmemory().max(unspillable_bytes) + EXPORT_EXCESS_BYTES;
+    let data_bytes: u64 = server.shards().local_nodes(&server.node).iter().map(|node| node.data_bytes()).sum();
+    let loaded_bytes = export_maxmemory() + EXPORT_EXCESS_BYTES;
     // A value is in memory twice while it is sent from one process to the other.
     let bytes = (EXPORT_PROCESSES_BYTES + loaded_bytes.min(2 * data_bytes)) as usize;
     Part::Pages.make_room(bytes);
