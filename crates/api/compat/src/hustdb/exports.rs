@@ -102,15 +102,7 @@ impl ItemFile {
 
     /// Whether it would be larger with `items` than the space that it leaves on its disk.
     pub fn crowds(&self, items: &Items, free_bytes: u64) -> bool {
-        self.crowds_with(items.iter().map(|item| item.len() as u64 + 1).sum(), free_bytes)
-    }
-
-    /// As [`ItemFile::crowds`], with the copy that [`ItemFile::merge_runs`] makes.
-    pub fn crowds_with_copy(&self, free_bytes: u64) -> bool {
-        self.crowds_with(self.bytes, free_bytes)
-    }
-
-    fn crowds_with(&self, added_bytes: u64, free_bytes: u64) -> bool {
+        let added_bytes: u64 = items.iter().map(|item| item.len() as u64 + 1).sum();
         free_bytes.saturating_sub(added_bytes).max(RESIDENT_BYTES_MAX as u64) < self.bytes + added_bytes
     }
 

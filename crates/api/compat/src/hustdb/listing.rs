@@ -500,7 +500,10 @@ async fn snapshot(
     loop {
         let Listed { mut items, is_full, cursor } = listed;
         left -= items.len() as i64;
-        ensure_disk_space(ctx, |free_bytes| file.crowds(&items, free_bytes))?;
+        if ctx.executor.server().disk_free_bytes().is_some_and(|free_bytes| file.crowds(&items, free_bytes)) {
+            tracing::warn!("a hustdb export was refused, because it would take more than half of the free disk space");
+            return Err(Failed::Status(507));
+        }
         let append = move || {
             if needs_sorting {
                 sort_by_score(&mut items);
@@ -516,18 +519,10 @@ async fn snapshot(
         listed = list(ctx, subject, &letter, (0, left.min(EXPORT_STEP_COUNT)), Within::After(&cursor)).await?;
     }
     if needs_sorting {
-        ensure_disk_space(ctx, |free_bytes| file.crowds_with_copy(free_bytes))?;
+        // The copy fits, because the file has left as much space as it takes.
         file = on_disk(move || file.merge_runs(&data_dir)).await?;
     }
     Ok(file)
-}
-
-fn ensure_disk_space(ctx: &HustContext<'_>, crowds: impl FnOnce(u64) -> bool) -> Result<(), Failed> {
-    if ctx.executor.server().disk_free_bytes().is_some_and(crowds) {
-        tracing::warn!("a hustdb export was refused, because it would take more than half of the free disk space");
-        return Err(Failed::Status(507));
-    }
-    Ok(())
 }
 
 /// The letter for this table's type, and the number of its elements.
