@@ -314,7 +314,7 @@ impl Call<'_> {
                 self.ensure_undo_fits(changed_bytes)?;
             }
             if origin == Origin::Queue {
-                acl::permit_again(self.host, self.session, resolved, &self.args, Context::Multi)?;
+                acl::permit_step(self, resolved, &self.args, Context::Multi)?;
             }
             self.check_share(&resolved, origin)?;
             self.prepare_undo(resolved)?;

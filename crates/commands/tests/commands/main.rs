@@ -1,6 +1,7 @@
 //! Tests that run commands on the node of [`harness`].
 
 mod aborts;
+mod changed_rules;
 mod cold_keys;
 mod debugged;
 mod harness;

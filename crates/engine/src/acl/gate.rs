@@ -10,8 +10,9 @@ use crate::context::host::Host;
 use crate::context::resolve::resolve_internal;
 use crate::context::session::Session;
 use crate::context::table::Resolved;
-use crate::context::users::Account;
 use crate::context::users::log::{Entry, Reason};
+use crate::context::users::user::User;
+use crate::context::users::{Account, Rules};
 use crate::types::attributes::Group;
 use crate::types::error::{Error, refuse};
 use base::DbId;
@@ -57,11 +58,17 @@ impl Context {
 /// Reads one flag if the user may do everything.
 #[inline]
 pub fn permit(host: &dyn Host, session: &Session, resolved: Resolved, args: &Args<'_>) -> Result<(), Error> {
-    if session.user.is_limited() { permit_limited(host, session, resolved, args) } else { Ok(()) }
+    let Rules::Limited(user) = session.user.rules() else { return Ok(()) };
+    permit_limited(host, (session, &user), resolved, args)
 }
 
 #[cold]
-fn permit_limited(host: &dyn Host, session: &Session, resolved: Resolved, args: &Args<'_>) -> Result<(), Error> {
+fn permit_limited(
+    host: &dyn Host,
+    (session, user): (&Session, &User),
+    resolved: Resolved,
+    args: &Args<'_>,
+) -> Result<(), Error> {
     if !session.is_authenticated {
         return Ok(()); // It will be refused, or it logs in.
     }
@@ -73,7 +80,7 @@ fn permit_limited(host: &dyn Host, session: &Session, resolved: Resolved, args: 
     {
         return Ok(());
     }
-    let denied = ensure(host, session, resolved, args, context);
+    let denied = ensure(host, (session, user), resolved, args, context);
     denied.map_err(|denied| refuse!("NOPERM {}", refusal(&session.user, denied, resolved)))
 }
 
@@ -84,11 +91,9 @@ fn is_checked_by_handler(session: &Session, resolved: Resolved) -> bool {
 
 /// Checks the key patterns for a running command for which [`permit`] has left that to the handler.
 pub fn permit_keys(call: &Call<'_>) -> Result<(), Error> {
-    if !call.session.user.is_limited() {
-        return Ok(());
-    }
+    let Rules::Limited(user) = rules_of(call) else { return Ok(()) };
     let resolved = resolve_internal(call.table, &call.args)?;
-    let denied = ensure(call.host, call.session, resolved, &call.args, Context::Toplevel);
+    let denied = ensure(call.host, (call.session, &user), resolved, &call.args, Context::Toplevel);
     denied.map_err(|denied| refuse!("NOPERM {}", refusal(&call.session.user, denied, resolved)))
 }
 
@@ -102,20 +107,31 @@ pub fn refusal_of(account: &Account, resolved: Resolved, args: &Args<'_>, db: Db
     check(&account.user(), resolved, args, db).err().map(|denied| denied.reason)
 }
 
+/// The rules for a running command. A transaction or script that may write keeps those of its start.
+#[inline]
+fn rules_of(call: &Call<'_>) -> Rules {
+    let kept = call.state.as_ref().and_then(|state| state.undo.as_ref()?.rules.clone());
+    kept.unwrap_or_else(|| call.session.user.rules())
+}
+
+/// As [`permit_again`], for a step of the running transaction or script.
+#[inline]
+pub(crate) fn permit_step(call: &Call<'_>, resolved: Resolved, args: &Args<'_>, context: Context) -> Result<(), Error> {
+    permit_again(call.host, (call.session, &rules_of(call)), resolved, args, context)
+}
+
 /// As [`permit`], for a command that was permitted when it was queued, or that a script calls. Its keys and channels,
 /// or the user's rules, may be different by now.
 #[inline]
 pub(crate) fn permit_again(
     host: &dyn Host,
-    session: &Session,
+    (session, rules): (&Session, &Rules),
     resolved: Resolved,
     args: &Args<'_>,
     context: Context,
 ) -> Result<(), Error> {
-    if !session.user.is_limited() {
-        return Ok(());
-    }
-    ensure(host, session, resolved, args, context).map_err(|denied| match context {
+    let Rules::Limited(user) = rules else { return Ok(()) };
+    ensure(host, (session, user), resolved, args, context).map_err(|denied| match context {
         Context::Script => refuse!("ERR ACL failure in script: {}", refusal(&session.user, denied, resolved)),
         Context::Toplevel | Context::Multi => refuse!(
             "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
@@ -132,18 +148,19 @@ pub(crate) fn permit_again(
 
 /// Checks the command in `args`, which the running command is about to run as a part of itself.
 pub fn permit_inner(call: &Call<'_>, args: &Args<'_>) -> Result<(), Error> {
-    permit(call.host, call.session, resolve_internal(call.table, args)?, args)
+    let Rules::Limited(user) = rules_of(call) else { return Ok(()) };
+    permit_limited(call.host, (call.session, &user), resolve_internal(call.table, args)?, args)
 }
 
 /// Checks a command, and logs a refusal.
 fn ensure(
     host: &dyn Host,
-    session: &Session,
+    (session, user): (&Session, &User),
     resolved: Resolved,
     args: &Args<'_>,
     context: Context,
 ) -> Result<(), Denied> {
-    check(&session.user.user(), resolved, args, db_of(session)).inspect_err(|denied| {
+    check(user, resolved, args, db_of(session)).inspect_err(|denied| {
         let object = match denied.at {
             0 => resolved.full_name().into_bytes(),
             at => args.at(at).to_vec(),
@@ -226,9 +243,9 @@ fn refusal(account: &Account, denied: Denied, resolved: Resolved) -> String {
 
 /// Whether the user may run this command and let it read any key, as BY and GET of SORT need.
 pub fn may_read_any_key(call: &Call<'_>) -> bool {
-    let account = &call.session.user;
-    let resolved = || resolve_internal(call.table, &call.args).expect("the command runs");
-    !account.is_limited() || check_reading_all(&account.user(), resolved(), &call.args, call.session.db)
+    let Rules::Limited(user) = rules_of(call) else { return true };
+    let resolved = resolve_internal(call.table, &call.args).expect("the command runs");
+    check_reading_all(&user, resolved, &call.args, call.session.db)
 }
 
 /// Whether the user may still run the current command. Logs nothing.

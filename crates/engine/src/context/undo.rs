@@ -4,6 +4,7 @@
 
 use crate::context::host::Host;
 use crate::context::observer::Observer;
+use crate::context::users::Rules;
 use crate::types::error::Error;
 use base::DbId;
 use keyspace::Savepoint;
@@ -24,6 +25,9 @@ type Action = Box<dyn FnOnce(Ending<'_>) + Send>;
 #[derive(Default)]
 pub(crate) struct Undo {
     pub(crate) start: Point,
+    /// The rules of its user at its start. Otherwise another client's change could refuse its later steps, and leave it half applied.
+    /// `None` after a step that may itself have changed the user.
+    pub(crate) rules: Option<Rules>,
     /// Why it aborts, once a step has failed.
     pub(crate) cause: Option<Error>,
     /// The size of the undo log and the changes when the process last had memory for them.

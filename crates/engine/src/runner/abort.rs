@@ -56,8 +56,8 @@ impl Call<'_> {
     pub fn begin_undo(&mut self, is_atomic: bool) {
         if self.undo().is_none() {
             self.measure_growth();
-            let start = self.savepoint();
-            self.state().undo = Some(Undo { start, is_atomic, ..Undo::default() });
+            let (start, rules) = (self.savepoint(), Some(self.session.user.rules()));
+            self.state().undo = Some(Undo { start, rules, is_atomic, ..Undo::default() });
         }
     }
 
@@ -201,9 +201,13 @@ impl Call<'_> {
         } else if is_short && resolved.spec.flags.has(Flags::WRITE) {
             undo.claim = undo.claim.max(Some(claim_of(resolved.spec).max(Claim::Deletion)));
         }
+        if is_reversible(resolved) {
+            return Ok(());
+        }
+        undo.rules = None;
         // A trial ignores this error, unless it is atomic.
         let must_undo = undo.is_atomic || undo.is_trial || undo.is_script_atomic == Some(true);
-        if must_undo && !is_reversible(resolved) { Err(irreversible(resolved)) } else { Ok(()) }
+        if must_undo { Err(irreversible(resolved)) } else { Ok(()) }
     }
 
     /// Records the error of a step, which may abort the call. `args` must be those of that step.

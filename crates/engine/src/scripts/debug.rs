@@ -254,7 +254,13 @@ impl Stage<'_> {
         if own_is_full && resolved.spec.flags.has(Flags::DENYOOM) {
             return Err(Error::text(TOO_LARGE));
         }
-        acl::permit_again(self.engine.host, self.session, resolved, args, Context::Script)?;
+        acl::permit_again(
+            self.engine.host,
+            (self.session, &self.session.user.rules()),
+            resolved,
+            args,
+            Context::Script,
+        )?;
         if let Some(own) = &mut self.own {
             own.bring(self.engine, &self.moment, self.session.db, resolved.spec, args, &self.seen)?;
         }

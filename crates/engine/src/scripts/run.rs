@@ -566,7 +566,7 @@ pub(crate) fn resolve_within(
 impl ScriptHost for Within<'_, '_> {
     fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Vec<u8>) -> Called {
         let ready = self.resolve(&args).and_then(|resolved| {
-            acl::permit_again(self.call.host, self.call.session, resolved, &args, Context::Script)?;
+            acl::permit_step(self.call, resolved, &args, Context::Script)?;
             self.ensure_locked(resolved, &args)?;
             Ok(resolved)
         });

@@ -51,6 +51,13 @@ pub struct Account {
     meter: Meter,
 }
 
+/// The rules that an account had at one moment.
+#[derive(Clone, Debug)]
+pub(crate) enum Rules {
+    Unlimited,
+    Limited(Arc<User>),
+}
+
 impl Account {
     fn new(name: &[u8], user: User) -> Arc<Self> {
         let is_limited = AtomicBool::new(!user.is_unlimited());
@@ -119,6 +126,12 @@ impl Account {
     /// Its present rules.
     pub fn user(&self) -> Arc<User> {
         Arc::clone(&self.user.read())
+    }
+
+    /// Its present rules, if they must be checked.
+    #[inline]
+    pub(crate) fn rules(&self) -> Rules {
+        if self.is_limited() { Rules::Limited(self.user()) } else { Rules::Unlimited }
     }
 
     fn set(&self, user: User) -> Arc<User> {
