@@ -69,10 +69,9 @@ impl RecordGroup {
         let mut first = None;
         for (_, record) in with_bodies(&self.records, &self.bodies) {
             for batch in batch::batches(&record.head, record.body).unwrap_or_default() {
-                let Ok((db, effect)) = Effect::decode(&mut Reader::new(batch.effects)) else { continue };
+                let Some((db, key)) = first_key(batch.effects) else { continue };
                 let is_valid = usize::from(db) < DB_COUNT && batch.partition.0 < keyspace.partition_count();
-                let Some(key) = effect.key().filter(|_| is_valid) else { continue };
-                if first.get_or_insert((batch.partition, db)).1 == db {
+                if is_valid && first.get_or_insert((batch.partition, db)).1 == db {
                     let hash = KeyHash { hash: hash_bytes(key), slot: keyspace.first_slot(batch.partition) };
                     self.look_ahead.note(keyspace, hash, Depth::Entry);
                 }
@@ -83,6 +82,12 @@ impl RecordGroup {
             self.look_ahead.fetch(keyspace, logical);
         }
     }
+}
+
+/// The first key that `effects` change, with its database. Those of a forwarded write begin with a receipt.
+fn first_key(effects: &[u8]) -> Option<(u8, &[u8])> {
+    let mut reader = Reader::new(effects);
+    std::iter::from_fn(|| Effect::decode(&mut reader).ok()).find_map(|(db, effect)| Some((db, effect.key()?)))
 }
 
 fn with_bodies<'g>(
@@ -114,6 +119,15 @@ mod tests {
             (Position { segment: SegmentId(1), offset: 8 * number }, head, body)
         };
         (0..120).map(record).collect()
+    }
+
+    #[test]
+    fn the_key_after_a_receipt_is_prefetched() {
+        let mut effects = Vec::new();
+        values::effect::put_receipt(&mut effects, b"receipt");
+        assert_eq!(first_key(&effects), None);
+        values::effect::put_string(&mut effects, 3, b"key", None, b"value");
+        assert_eq!(first_key(&effects), Some((3, &b"key"[..])));
     }
 
     #[test]
