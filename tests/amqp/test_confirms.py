@@ -70,7 +70,12 @@ def test_only_persistent_messages_in_durable_queues_wait_for_a_sync(start_server
         channel.queue_declare("transient")
         plain, transaction = channel.connection.channel(), channel.connection.channel()
         transaction.tx_select()
-        message = {"routing_key": "durable", "payload": "", "payload_encoding": "string", "properties": {"delivery_mode": 2}}
+        message = {
+            "routing_key": "durable",
+            "payload": "",
+            "payload_encoding": "string",
+            "properties": {"delivery_mode": 2},
+        }
         ways = {
             "confirmed": lambda: channel.basic_publish("", "durable", b"", PERSISTENT),
             "quorum": lambda: channel.basic_publish("", "quorum", b""),

@@ -222,7 +222,9 @@ def test_a_message_that_is_committed_without_a_confirm_is_stored_once(cluster):
         assert wire.wait(ACK) == struct.pack(">QB", 1, 0)
         for other in others(cluster, leader):
             other.pause()
-        wire.socket.sendall(amqp.message(queue, b"once") + amqp.message(full, b"dead") + amqp.message(queue, b"copy", "amq.direct"))
+        wire.socket.sendall(
+            amqp.message(queue, b"once") + amqp.message(full, b"dead") + amqp.message(queue, b"copy", "amq.direct")
+        )
         wait_until(lambda: leader.call("ROLE")[0] != b"master", "the leader steps down", ignore=OSError)
         cluster.heal()
         assert wire.wait(ACK) == struct.pack(">QB", 2, 0)

@@ -74,7 +74,15 @@ def test_other_protocols_get_nothing_from_a_grant(start_server):
     add_user(broker, "ann", (OPEN,) * 3, "administrator")
     assert may(broker, "ann", send())
     with broker.connect("ann", "pw") as client:
-        for command in ("QSTAT q", "QPURGE q", "AMQP TAKE c 0 9 q 1", "ADDJOB q x 0", "ACL LIST", "QUOTA LIST", "CLIENT LIST"):
+        for command in (
+            "QSTAT q",
+            "QPURGE q",
+            "AMQP TAKE c 0 9 q 1",
+            "ADDJOB q x 0",
+            "ACL LIST",
+            "QUOTA LIST",
+            "CLIENT LIST",
+        ):
             assert "NOPERM" in str(client.call(*command.split())), command
     http, login = Http(broker.ports["http"]), basic("ann:pw")
     message = {"routing_key": "q", "payload": "", "payload_encoding": "string"}
@@ -157,7 +165,10 @@ def test_a_topic_permission_can_refuse_the_empty_routing_key(broker, channel):
     topic = {"exchange": "amq.topic", "write": ".+", "read": ".+"}
     assert manage(broker, "PUT", "topic-permissions/%2F/ann", topic).status == 201
     assert [may(broker, "ann", send("amq.topic", key)) for key in ("a", "")] == [True, False]
-    assert [may(broker, "ann", lambda ann, key=key: ann.queue_bind("q", "amq.topic", key)) for key in ("a", "")] == [True, False]
+    assert [may(broker, "ann", lambda ann, key=key: ann.queue_bind("q", "amq.topic", key)) for key in ("a", "")] == [
+        True,
+        False,
+    ]
 
 
 def test_an_import_with_invalid_expressions_widens_nothing(broker):
@@ -182,14 +193,19 @@ def test_an_import_takes_the_syntax_of_pcre_and_many_topic_permissions(broker):
         "topic_permissions": [pair | {"exchange": f"x{number}", "write": "^a", "read": ""} for number in range(2000)],
     }
     assert manage(broker, "POST", "definitions", file).json()["skipped"] == []
-    assert [may(broker, "ann", lambda channel, name=name: channel.queue_declare(name)) for name in ("tmp.1", "tmp1")] == [True, False]
+    assert [
+        may(broker, "ann", lambda channel, name=name: channel.queue_declare(name)) for name in ("tmp.1", "tmp1")
+    ] == [True, False]
     assert len(manage(broker, "GET", "users/ann/topic-permissions").json()) == 2000
     assert broker.call("ACL", "GETUSER", "ann")[-2] == b"amqp"
 
 
 def test_a_refusal_names_the_default_exchange(broker):
     add_user(broker, "ann", ("", "^events$", ""))
-    with open_channel(broker, "/", "ann:pw") as channel, pytest.raises(ChannelClosedByBroker, match=r"exchange 'amq\.default'"):
+    with (
+        open_channel(broker, "/", "ann:pw") as channel,
+        pytest.raises(ChannelClosedByBroker, match=r"exchange 'amq\.default'"),
+    ):
         send()(channel)
 
 
@@ -232,7 +248,9 @@ def test_monitoring_sees_queues_and_changes_nothing(broker, channel):
     channel.queue_declare("q")
     channel.basic_publish("", "q", b"x")
     add_user(broker, "eye", ("^$",) * 3, "monitoring")
-    assert [(one["name"], one["messages"]) for one in manage(broker, "GET", "queues", login="eye:pw").json()] == [("q", 1)]
+    assert [(one["name"], one["messages"]) for one in manage(broker, "GET", "queues", login="eye:pw").json()] == [
+        ("q", 1)
+    ]
     assert len(manage(broker, "GET", "connections", login="eye:pw").json()) == 1
     assert [status(broker, "eye", *request) for request in (("DELETE", "queues/%2F/q"), ("GET", "users"))] == [403, 403]
 
@@ -280,7 +298,9 @@ def test_the_users_of_an_earlier_release_stay_as_they_are(start_server):
 def test_new_rows_wait_for_the_upgrade(start_cluster):
     cluster = start_pending_cluster(start_cluster, 1, amqp=True, ports=["amqp-http"])
     node, permission = cluster.nodes[0], {"configure": "", "write": ".*", "read": ""}
-    assert "larder cluster upgrade" in str(manage(node, "PUT", "users/ann", {"password": "pw", "tags": "monitoring"}).json())
+    assert "larder cluster upgrade" in str(
+        manage(node, "PUT", "users/ann", {"password": "pw", "tags": "monitoring"}).json()
+    )
     assert manage(node, "PUT", "permissions/%2F/ann", permission).json()["skipped"]
     waiting = {
         "topic-permissions/%2F/ann": {"exchange": "x", "write": "", "read": ""},

@@ -68,7 +68,9 @@ def test_a_costly_policy_matches_each_later_queue_only_once(broker):
 def test_full_queues_that_dead_letter_to_each_other_refuse_a_message_in_time(channel):
     channel.exchange_declare("all", "fanout")
     for number in range(18):
-        channel.queue_declare(f"q{number}", arguments={"x-max-length": 0, "x-overflow": "reject-publish-dlx", DLX: "all"})
+        channel.queue_declare(
+            f"q{number}", arguments={"x-max-length": 0, "x-overflow": "reject-publish-dlx", DLX: "all"}
+        )
         channel.queue_bind(f"q{number}", "all")
     with pytest.raises(NackError):
         channel.basic_publish("", "q0", b"x")

@@ -99,7 +99,12 @@ def test_invalid_requests_change_nothing(broker):
         assert (manage(broker, "PUT", f"users/{name}", ANN).status, grant(broker, user=name).status) == (400, 400)
     assert [manage(broker, "DELETE", f"users/{name}").status for name in ("cache", "default", "guest")] == [400] * 3
     assert manage(broker, "POST", "users/bulk-delete", {"users": ["ann", "cache"]}).status == 400
-    for reply in (grant(broker, "("), grant(broker, read=None), grant(broker, vhost="none"), grant(broker, user="none")):
+    for reply in (
+        grant(broker, "("),
+        grant(broker, read=None),
+        grant(broker, vhost="none"),
+        grant(broker, user="none"),
+    ):
         assert reply.status == 400, reply
     assert broker.call("ACL", "LIST") == before
 

@@ -76,7 +76,9 @@ def test_a_dead_letter_names_its_first_and_its_last_death(peer):
     peer.basic_nack(get(peer, queue)[0].delivery_tag)
     peer.basic_nack(get(peer, retry)[0].delivery_tag, requeue=False)
     headers = get(peer, dead)[1].headers
-    deaths = [[headers[f"x-{which}-death-{what}"] for what in ("exchange", "queue", "reason")] for which in ("first", "last")]
+    deaths = [
+        [headers[f"x-{which}-death-{what}"] for what in ("exchange", "queue", "reason")] for which in ("first", "last")
+    ]
     assert deaths == [["", queue, "delivery_limit"], ["amq.direct", retry, "rejected"]]
 
 
@@ -143,7 +145,9 @@ def test_by_default_the_order_stays_and_a_notice_names_the_blocked_queue(broker,
     wait_until(lambda: "queue-blocked" not in str(broker.call("HEALTH")), "the notice ends")
 
 
-@pytest.mark.parametrize(("source", "setting", "has_notice"), [("4.2.5", 3, True), ("4.2.5", 4, False), ("3.13.7", 3, False)])
+@pytest.mark.parametrize(
+    ("source", "setting", "has_notice"), [("4.2.5", 3, True), ("4.2.5", 4, False), ("3.13.7", 3, False)]
+)
 def test_an_import_from_version_4_asks_for_the_setting(broker, source, setting, has_notice):
     assert broker.call("CONFIG", "SET", "amqp-rabbitmq-version", setting) == b"OK"
     answer = json.loads(manage(broker, "POST", "definitions", {"rabbitmq_version": source, "queues": []}).body)

@@ -84,7 +84,14 @@ def test_a_queue_has_the_sizes_and_the_first_timestamp_of_its_messages(broker, c
         channel.basic_publish("amq.fanout", "", b"x" * size, pika.BasicProperties(timestamp=timestamp))
     channel.basic_publish("", "q", b"x" * 4_000_000)
     tag = channel.basic_get("q")[0].delivery_tag
-    assert fields(broker, *SIZES, "head_message_timestamp", "messages_persistent") == [4_300_021, 4_300_020, 1, 4_300_021, 100, 4]
+    assert fields(broker, *SIZES, "head_message_timestamp", "messages_persistent") == [
+        4_300_021,
+        4_300_020,
+        1,
+        4_300_021,
+        100,
+        4,
+    ]
     channel.basic_ack(tag)
     broker.call("ADDJOB", "q", "job", 0)
     broker.call("ADDJOB", "q", "delayed", 0, "DELAY", 3600)
@@ -96,7 +103,11 @@ def test_a_queue_has_the_sizes_and_the_first_timestamp_of_its_messages(broker, c
 def test_a_long_queue_has_sizes_only_if_it_records_them(broker, channel):
     unconfirmed = channel.connection.channel()
     sizes = [20_002, 20_002, 0, 0]
-    for version, arguments, expected in ((3, {}, ["absent"] * 4), (3, {"x-max-length-bytes": 1 << 30}, sizes), (4, {}, sizes)):
+    for version, arguments, expected in (
+        (3, {}, ["absent"] * 4),
+        (3, {"x-max-length-bytes": 1 << 30}, sizes),
+        (4, {}, sizes),
+    ):
         assert broker.call("CONFIG", "SET", "amqp-rabbitmq-version", version) == b"OK"
         unconfirmed.queue_declare("q", arguments=arguments)
         for _ in range(10_001):
@@ -133,13 +144,17 @@ def test_a_rate_rises_and_falls_also_after_a_restart(broker):
     for _ in range(50):
         broker.call("ADDJOB", "amq.vhost:shop:q", "job", 0)
     for rate in (10, 0):
-        wait_until(lambda rate=rate: stats(broker, "queues/shop/q")["publish_details"]["rate"] == rate, f"the rate is {rate}")
+        wait_until(
+            lambda rate=rate: stats(broker, "queues/shop/q")["publish_details"]["rate"] == rate, f"the rate is {rate}"
+        )
     assert stats(broker, "queues/shop/q")["publish"] == 50
 
 
 def test_the_checks_of_nservicebus_pass(broker, channel):
     assert manage(broker, "GET", "overview").json()["disable_stats"] is False
-    assert {one["name"]: one["state"] for one in manage(broker, "GET", "feature-flags").json()}["stream_queue"] == "enabled"
+    assert {one["name"]: one["state"] for one in manage(broker, "GET", "feature-flags").json()}[
+        "stream_queue"
+    ] == "enabled"
     channel.queue_declare("q", durable=True, arguments=QUORUM)
     for limit, shown in ((None, "unlimited"), (3, 3), (-1, "unlimited")):
         definition = {"delivery-limit": limit} if limit else {}

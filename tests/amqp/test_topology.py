@@ -166,5 +166,9 @@ def test_the_management_api_lists_the_bindings_of_an_exchange(broker, channel):
     channel.queue_declare("middle")
     channel.exchange_bind("middle", "amq.direct", "in")
     channel.queue_bind("middle", "middle", "out")
-    for path, keys in (("middle/bindings/source", ["out"]), ("middle/bindings/destination", ["in"]), ("amq.default/bindings/source", ["middle"])):
+    for path, keys in (
+        ("middle/bindings/source", ["out"]),
+        ("middle/bindings/destination", ["in"]),
+        ("amq.default/bindings/source", ["middle"]),
+    ):
         assert [one["routing_key"] for one in manage(broker, "GET", f"exchanges/%2F/{path}").json()] == keys

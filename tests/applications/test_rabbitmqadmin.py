@@ -68,7 +68,14 @@ def test_a_broker_is_set_up_inspected_and_torn_down(start_server, tmp_path):
     assert [queue["name"] for queue in json.loads((tmp_path / "shop.json").read_text())["queues"]] == ["orders"]
     for command in (
         ("purge", "queue", "name=orders"),
-        ("delete", "binding", "source=events", "destination_type=queue", "destination=orders", "properties_key=order.*"),
+        (
+            "delete",
+            "binding",
+            "source=events",
+            "destination_type=queue",
+            "destination=orders",
+            "properties_key=order.*",
+        ),
         ("delete", "policy", "name=short"),
         ("delete", "queue", "name=orders"),
         ("delete", "exchange", "name=events"),

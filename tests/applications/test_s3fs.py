@@ -16,7 +16,8 @@ from tests.harness.s3_server import KEY, SECRET, S3Server
 pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(
-        not shutil.which("s3fs") or not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="s3fs or FUSE is not available"
+        not shutil.which("s3fs") or not os.access("/dev/fuse", os.R_OK | os.W_OK),
+        reason="s3fs or FUSE is not available",
     ),
 ]
 

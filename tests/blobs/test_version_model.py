@@ -46,7 +46,9 @@ class Model:
             else:
                 self.versions[name] = []
         elif self.versions[name]:
-            version, body = self.versions[name].pop(self.random.choice([0, self.random.randrange(len(self.versions[name]))]))
+            version, body = self.versions[name].pop(
+                self.random.choice([0, self.random.randrange(len(self.versions[name]))])
+            )
             assert call("DELVERSION", "box", name, version) == (b"blob" if body else b"marker")
 
     def run(self, server, count):
@@ -62,7 +64,10 @@ class Model:
         expected = [(name, len(body or b""), version, place == 0, body is None) for name, place, version, body in every]
         count = ("COUNT", self.random.choice([1, 7, 1000]))
         assert [(one[0], one[1], *one[4:]) for one in each_version(server, "box", "", *count)] == expected
-        grouped = [one if isinstance(one, bytes) else one[0] for one in each_version(server, "box", "", "DELIMITER", "/", *count)]
+        grouped = [
+            one if isinstance(one, bytes) else one[0]
+            for one in each_version(server, "box", "", "DELIMITER", "/", *count)
+        ]
         folders = {b"a/" for name, *_ in every if b"/" in name}
         assert sorted(grouped) == sorted([name for name, *_ in every if b"/" not in name] + list(folders))
         current = {name: body for name, place, _, body in every if place == 0 and body}
@@ -77,7 +82,9 @@ class Model:
         http.close()
 
     def wait_for_files(self, server):
-        wait_until(lambda: len(server.blob_files()) == self.file_count(), "the node has exactly the files of all versions")
+        wait_until(
+            lambda: len(server.blob_files()) == self.file_count(), "the node has exactly the files of all versions"
+        )
 
 
 def test_versions_survive_kills_and_compaction(start_server):
@@ -97,11 +104,19 @@ def test_versions_survive_kills_and_compaction(start_server):
 def test_pages_of_files_miss_no_version_that_moves_between_them(start_server):
     server, large = start_server(), bytes(INLINE_BYTES_MAX + 1)
     with server.connect() as connection:
-        connection.pipeline([("BLOB", "CREATE", "box", "OBJECTLOCK"), ("BLOB", "PUT", "box", "a", large), ("BLOB", "PUT", "box", "b", large)])
+        connection.pipeline(
+            [
+                ("BLOB", "CREATE", "box", "OBJECTLOCK"),
+                ("BLOB", "PUT", "box", "a", large),
+                ("BLOB", "PUT", "box", "b", large),
+            ]
+        )
         later = [reply[1] for reply in connection.pipeline([("BLOB", "PUT", "box", "a", "x", "WITHVERSION")] * 1001)]
         first, cursor = connection.call("BLOB", "FILES", "box", "")
         # The large version of `a` becomes current, and that of `b` stops being so.
-        connection.pipeline([*(("BLOB", "DELVERSION", "box", "a", version) for version in later), ("BLOB", "DEL", "box", "b")])
+        connection.pipeline(
+            [*(("BLOB", "DELVERSION", "box", "a", version) for version in later), ("BLOB", "DEL", "box", "b")]
+        )
         second, end = connection.call("BLOB", "FILES", "box", cursor)
     assert (first, end) == (b"", None)
     assert {second[:16].hex(), second[16:].hex()} == {path.name for path in server.blob_files()}

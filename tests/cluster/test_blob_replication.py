@@ -141,7 +141,9 @@ def test_a_damaged_file_is_fetched_from_another_member(cluster, role):
         file.write(bytes([body[BODY_BYTES // 2] ^ 1]))
     assert get(reader, "box/hurt") == body
     # The new file can be read a moment before its marker is removed.
-    eventually(lambda: {file.parent.name for file in files(reader)} == {path.parent.name, "bad"}, "the file is replaced")
+    eventually(
+        lambda: {file.parent.name for file in files(reader)} == {path.parent.name, "bad"}, "the file is replaced"
+    )
     found = {file.parent.name: file.read_bytes().startswith(body) for file in files(reader)}
     assert found == {path.parent.name: True, "bad": False}
     (reader.dir / "blobs/bad" / path.name).unlink()

@@ -162,7 +162,9 @@ def test_a_policy_sees_the_address_of_a_client_of_any_member(volumes, api):
     blob = Blob(volumes, api, "by-address")
     blob.put(body_of("by-address", SIZE))
     condition = {"IpAddress": {"aws:SourceIp": "127.0.0.1"}}
-    configure(volumes.leader(), api, "POLICY", policy(statement("Deny", "*", "GetObject", f"{api}/*", Condition=condition)))
+    configure(
+        volumes.leader(), api, "POLICY", policy(statement("Deny", "*", "GetObject", f"{api}/*", Condition=condition))
+    )
     try:
         assert {blob.at_volume(node)[0] for node in volumes.volume_ports} == {403}
     finally:

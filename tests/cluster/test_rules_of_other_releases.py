@@ -159,7 +159,9 @@ def test_exactly_the_rules_that_a_member_cannot_read_are_refused(start_cluster, 
 
     replies = {name: str(new.call("ACL", "SETUSER", "app", b"-" + name)) for name in unreadable}
     assert {name for name, reply in replies.items() if "would lock the user 'app' out" not in reply} == set()
-    change(new, "ACL", "SETUSER", "app", *(b"+" + name for name in sorted(names, reverse=True) if name not in unreadable))
+    change(
+        new, "ACL", "SETUSER", "app", *(b"+" + name for name in sorted(names, reverse=True) if name not in unreadable)
+    )
     change(new, "ACL", "SETUSER", "app", "-@all", "+xnack", "+increx", ">other")
     wait_until(lambda: accepts(old, "app", "other"), "the old member has the user")
     assert {b"+xnack", b"+increx"} <= set(rules_of(old, "app").split())

@@ -184,7 +184,9 @@ def test_members_of_the_previous_release_keep_their_answers(start_cluster, tls):
 
     new.program = LARDER
     new.restart()
-    wait_until(lambda: listed(new) == plain - {new.port} | {new.ports["tls"]}, "the old leader records the port", timeout=20)
+    wait_until(
+        lambda: listed(new) == plain - {new.port} | {new.ports["tls"]}, "the old leader records the port", timeout=20
+    )
     assert listed(old) == plain
     new.program = OLD
     new.restart()

@@ -23,7 +23,9 @@ QUEUES = """
 
 def documented_commands() -> list[list[str]]:
     """The command that creates the user, and the one that lets it use the binlog."""
-    return list(map(shlex.split, re.findall(r"(?m)^\$ redis-cli (ACL SETUSER .*)", (ROOT / "docs/hustdb.md").read_text())))
+    return list(
+        map(shlex.split, re.findall(r"(?m)^\$ redis-cli (ACL SETUSER .*)", (ROOT / "docs/hustdb.md").read_text()))
+    )
 
 
 @pytest.fixture
@@ -73,5 +75,13 @@ def test_the_binlog_needs_the_second_command(server):
 def test_other_commands_are_denied(server):
     assert server.call(*documented_commands()[1]) == b"OK"
     with server.connect("huststore", "huststore") as client:
-        for command in ("FLUSHALL", "CONFIG GET *", "ACL LIST", "SELECT 2", "EVAL return 0", "HSET h f v", "HUSTDB RESYNC a"):
+        for command in (
+            "FLUSHALL",
+            "CONFIG GET *",
+            "ACL LIST",
+            "SELECT 2",
+            "EVAL return 0",
+            "HSET h f v",
+            "HUSTDB RESYNC a",
+        ):
             assert str(client.call(*command.split())).startswith("NOPERM"), command

@@ -185,7 +185,9 @@ def test_a_node_is_invited_and_removed(start_cluster, browser) -> None:
     with contextlib.closing(Console(node, browser)) as console, console.page("nodes") as page:
         press(page, "Add a node")
         secret = (node.dir / "CLUSTER-SECRET").read_text().strip()
-        expect(page.get_by_role("dialog").get_by_label("Command")).to_have_value(re.compile(f"--join .*{re.escape(secret)}"))
+        expect(page.get_by_role("dialog").get_by_label("Command")).to_have_value(
+            re.compile(f"--join .*{re.escape(secret)}")
+        )
         answer(page, "Done")
         row = page.get_by_role("row", name=f"{gone.host}:{gone.port}")
         press(row, "Remove")

@@ -91,7 +91,9 @@ def test_lifecycle_rules_are_edited_without_changing_the_others(shared: Console)
 def test_a_rule_says_what_it_does_to_versions(shared: Console) -> None:
     actions = {
         "Destroy earlier versions after 30 days.": {"NoncurrentVersionExpiration": {"NoncurrentDays": 30}},
-        "Destroy earlier versions, except the newest 3.": {"NoncurrentVersionExpiration": {"NewerNoncurrentVersions": 3}},
+        "Destroy earlier versions, except the newest 3.": {
+            "NoncurrentVersionExpiration": {"NewerNoncurrentVersions": 3}
+        },
         "Destroy earlier versions after 1 day, except the newest 2. Remove delete markers that hide no version.": {
             "NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 2},
             "Expiration": {"ExpiredObjectDeleteMarker": True},
@@ -99,7 +101,9 @@ def test_a_rule_says_what_it_does_to_versions(shared: Console) -> None:
         "No effect.": {"Expiration": {"ExpiredObjectDeleteMarker": False}},
     }
     shared.server.call("BLOB", "CREATE", "kept")
-    store(shared, "kept", "LIFECYCLE", {"Rules": [{"Status": "Enabled", "Filter": {}} | one for one in actions.values()]})
+    store(
+        shared, "kept", "LIFECYCLE", {"Rules": [{"Status": "Enabled", "Filter": {}} | one for one in actions.values()]}
+    )
     with shared.page("blobs//settings/kept") as page:
         expect(page.get_by_role("table", name="Rules").locator("td:nth-child(3)")).to_have_text(list(actions))
         # The form would drop these actions.
@@ -115,7 +119,10 @@ def test_a_follower_of_a_sharded_cluster_edits_both_documents(cluster: Cluster, 
     spread(cluster, 0, 2)
     leader = cluster.leader()
     leader.call("BLOB", "CREATE", "site")
-    with contextlib.closing(Console(cluster.follower(), browser)) as console, console.page("blobs//settings/site") as page:
+    with (
+        contextlib.closing(Console(cluster.follower(), browser)) as console,
+        console.page("blobs//settings/site") as page,
+    ):
         press(page, "Add policy")
         page.get_by_label("Start from").select_option("Anyone can read the folder public/")
         answer(page, "Save")

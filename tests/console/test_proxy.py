@@ -41,7 +41,9 @@ http {{
 def nginx(home: Path, upstream_port: int) -> Iterator[int]:
     (location,) = re.findall(r"(?s)```nginx\n(.*?)```", (ROOT / "docs/console.md").read_text())
     port, program = free_port(), shutil.which("nginx") or "/usr/sbin/nginx"
-    (home / "nginx.conf").write_text(CONFIGURATION.format(port=port, location=location.replace("8080", str(upstream_port))))
+    (home / "nginx.conf").write_text(
+        CONFIGURATION.format(port=port, location=location.replace("8080", str(upstream_port)))
+    )
     with subprocess.Popen([program, "-p", home, "-c", "nginx.conf", "-e", "stderr"]) as process:
         try:
             wait_until(lambda: socket.create_connection(("127.0.0.1", port)), "nginx listens", ignore=OSError).close()

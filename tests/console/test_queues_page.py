@@ -221,7 +221,9 @@ def test_a_queue_without_statistics_is_not_shown_as_idle(console):
 
 def test_a_queue_names_its_database_before_it_is_purged(console):
     with contextlib.closing(console.server.connect()) as resp, console.page("queues", locale="en") as page:
-        resp.pipeline([("ADDJOB", "mail", "x", 0), ("SELECT", 3), ("ADDJOB", "mail", "x", 0), ("ADDJOB", "third", "x", 0)])
+        resp.pipeline(
+            [("ADDJOB", "mail", "x", 0), ("SELECT", 3), ("ADDJOB", "mail", "x", 0), ("ADDJOB", "third", "x", 0)]
+        )
         page.get_by_label("Database").select_option("3")
         expect(page.get_by_role("link", name="third")).to_be_visible()
         page.get_by_role("link", name="mail").click()

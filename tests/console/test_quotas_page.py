@@ -58,7 +58,9 @@ def test_quotas_are_created_changed_and_deleted(console: Console) -> None:
         expect(quota_row(page, "vhost-queues /").locator(".state")).to_have_text("Full")
         press(page, "New quota")
         page.get_by_label("Kind").select_option("vhost-queues")
-        expect(answer(page, "Save", {"Name": "/0", "Limit": "5"}).get_by_role("alert")).to_contain_text("This quota exists.")
+        expect(answer(page, "Save", {"Name": "/0", "Limit": "5"}).get_by_role("alert")).to_contain_text(
+            "This quota exists."
+        )
         answer(page, "Cancel")
 
         with console.server.connect() as resp:
@@ -92,7 +94,12 @@ def test_a_follower_edits_quotas_and_marks_those_that_refuse_on_other_nodes(clus
         leader.call("BLOB", "CREATE", bucket)
         leader.call("BLOB", "PUT", bucket, "a", "x" * used)
     with contextlib.closing(Console(follower, browser)) as console, console.page("quotas") as page:
-        quotas = [("bucket-bytes", "tight"), ("bucket-bytes", "roomy"), ("database-bytes", "3"), ("database-bytes", "4")]
+        quotas = [
+            ("bucket-bytes", "tight"),
+            ("bucket-bytes", "roomy"),
+            ("database-bytes", "3"),
+            ("database-bytes", "4"),
+        ]
         for kind, name in quotas:
             press(page, "New quota")
             page.get_by_label("Kind").select_option(kind)

@@ -160,7 +160,9 @@ def main() -> int:
     options = argument_parser(__doc__)
     options.add_argument("--rounds", type=int, default=200)
     options.add_argument("--writers", type=int, default=4)
-    options.add_argument("--workers", type=int, default=8, help="threads of the server; more than its cores get preempted")
+    options.add_argument(
+        "--workers", type=int, default=8, help="threads of the server; more than its cores get preempted"
+    )
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options.add_argument("--segment-bytes", type=int, default=1 << 20, help="of the rounds with small segments")
     options.add_argument("--maxmemory", default="8mb", help="of the rounds with a tight memory limit")

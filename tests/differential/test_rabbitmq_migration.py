@@ -86,13 +86,17 @@ def test_shovels_move_messages_to_larder_and_back(rabbitmq, start_server):
         unconfirmed = channel.connection.channel()
         for properties, body in map(message, range(MESSAGE_COUNT)):
             unconfirmed.basic_publish("events", "created", body, properties)
-        wait_until(lambda: all(count(channel, queue) == MESSAGE_COUNT for queue in QUEUES), "all are stored", timeout=120)
+        wait_until(
+            lambda: all(count(channel, queue) == MESSAGE_COUNT for queue in QUEUES), "all are stored", timeout=120
+        )
     definitions = manage(rabbitmq, "GET", "definitions").json()
     assert manage(larder, "POST", "definitions", definitions, "default:secret").status < 300
 
     shell(prepare)
     shell(start)
-    wait_until(lambda: sorted(shell(watch).split()) == ["0", "0", "invoices", "orders"], "RabbitMQ is empty", timeout=120)
+    wait_until(
+        lambda: sorted(shell(watch).split()) == ["0", "0", "invoices", "orders"], "RabbitMQ is empty", timeout=120
+    )
     shell(delete)
     for queue in QUEUES:
         check_messages(larder, queue)
@@ -101,7 +105,9 @@ def test_shovels_move_messages_to_larder_and_back(rabbitmq, start_server):
     for queue in QUEUES:
         check_messages(rabbitmq, queue)
         path = f"queues/shop/{queue}"
-        wait_until(lambda path=path: manage(larder, "GET", path, None, "default:secret").json()["messages"] == 0, "it is empty")
+        wait_until(
+            lambda path=path: manage(larder, "GET", path, None, "default:secret").json()["messages"] == 0, "it is empty"
+        )
     shell(delete_user)
     assert manage(larder, "GET", "users/shovel", None, "default:secret").status == 404
 
@@ -116,7 +122,9 @@ def traffic(server):
             channel.queue_bind(queue, "x", "key")
 
         def publish(number):
-            channel.basic_publish("x", "key", b"x" * 3**number, pika.BasicProperties(delivery_mode=2, timestamp=100 + number))
+            channel.basic_publish(
+                "x", "key", b"x" * 3**number, pika.BasicProperties(delivery_mode=2, timestamp=100 + number)
+            )
 
         channel.basic_publish("x", "unroutable", b"")
         publish(0)

@@ -68,7 +68,9 @@ def requests_about(side: str) -> dict[str, list[Any]]:
         "passive exchange": [Exchange.Declare(exchange=exchange, passive=True)],
         "existing exchange": [Exchange.Declare(exchange=exchange, durable=True)],
         "new exchange": [Exchange.Declare(exchange=f"{side}-new")],
-        "alternate exchange": [Exchange.Declare(exchange="own-new-" + side, arguments={"alternate-exchange": exchange})],
+        "alternate exchange": [
+            Exchange.Declare(exchange="own-new-" + side, arguments={"alternate-exchange": exchange})
+        ],
         "delete exchange": [Exchange.Delete(exchange=f"{side}-spare")],
         "bind exchange from": [Exchange.Bind(destination="own-topic", source=exchange, routing_key="new")],
         "unbind exchange from": [Exchange.Unbind(destination="own-topic", source=exchange, routing_key="new")],
@@ -89,7 +91,9 @@ def requests_about(side: str) -> dict[str, list[Any]]:
         "publish a topic": [Basic.Publish(exchange=topic, routing_key="key")],
         "publish its name": [Basic.Publish(exchange=topic, routing_key="ann")],
         "publish another topic": [Basic.Publish(exchange=topic, routing_key="secret")],
-        "publish a copy": [Message(Basic.Publish(exchange=topic, routing_key="key"), BasicProperties(headers={"CC": ["x"]}))],
+        "publish a copy": [
+            Message(Basic.Publish(exchange=topic, routing_key="key"), BasicProperties(headers={"CC": ["x"]}))
+        ],
         "publish as another": [Message(publish, BasicProperties(user_id="bob"))],
         "commit": [Tx.Select(), publish, Tx.Commit()],
         "get": [get],
@@ -104,7 +108,9 @@ def requests_about(side: str) -> dict[str, list[Any]]:
     }
 
 
-REQUESTS = {f"{name} ({side})": methods for side in ("own", "other") for name, methods in requests_about(side).items()} | {
+REQUESTS = {
+    f"{name} ({side})": methods for side in ("own", "other") for name, methods in requests_about(side).items()
+} | {
     "named by the server": [Queue.Declare(queue="", exclusive=True)],
     "direct reply": [Basic.Publish(routing_key=f"{REPLY_TO}.g1.AAAA")],
     "await direct replies": [Basic.Consume(queue=REPLY_TO, no_ack=True)],
@@ -188,7 +194,13 @@ FIXTURES = {
         for name, kind in (("exchange", "direct"), ("spare", "direct"), ("topic", "topic"))
     ],
     "bindings": [
-        IN_SHOP | {"source": f"{side}-exchange", "destination": f"{side}-queue", "destination_type": "queue", "routing_key": "key"}
+        IN_SHOP
+        | {
+            "source": f"{side}-exchange",
+            "destination": f"{side}-queue",
+            "destination_type": "queue",
+            "routing_key": "key",
+        }
         for side in SIDES
     ],
     "policies": [POLICY | {"vhost": "shop", "name": "policy", "priority": 0, "apply-to": "queues"}],
@@ -229,7 +241,12 @@ class Target:
         """Restores the fixtures, and creates `ann`."""
         # RabbitMQ closes a connection that was idle for some seconds, as while Larder is tested.
         self.http.close()
-        for path in ("queues/shop/{}-new", "exchanges/shop/{}-new", "exchanges/shop/own-new-{}", "exchanges/shop/{}-topic"):
+        for path in (
+            "queues/shop/{}-new",
+            "exchanges/shop/{}-new",
+            "exchanges/shop/own-new-{}",
+            "exchanges/shop/{}-topic",
+        ):
             for side in SIDES:
                 self.manage("DELETE", path.format(side))
         self.manage("DELETE", "users/ann")
@@ -240,7 +257,11 @@ class Target:
         if user.permission:
             self.manage("PUT", "permissions/shop/ann", dict(zip(KINDS, user.permission, strict=True)))
         for side in SIDES if user.topic else ():
-            self.manage("PUT", "topic-permissions/shop/ann", dict(zip(("write", "read"), user.topic, strict=True), exchange=f"{side}-topic"))
+            self.manage(
+                "PUT",
+                "topic-permissions/shop/ann",
+                dict(zip(("write", "read"), user.topic, strict=True), exchange=f"{side}-topic"),
+            )
 
     def connect(self, login: str) -> tuple[socket.socket, int]:
         """Opens a channel in `shop`. Returns the socket, and 200 or the code of the refusal."""
@@ -267,7 +288,9 @@ class Target:
                 return code
             for method in methods:
                 if isinstance(method, Message):
-                    peer.sendall(frame.Method(1, method.method).marshal() + frame.Header(1, 0, method.properties).marshal())
+                    peer.sendall(
+                        frame.Method(1, method.method).marshal() + frame.Header(1, 0, method.properties).marshal()
+                    )
                 else:
                     peer.sendall(encode([method]))
             peer.sendall(encode([Channel.Close(200, "", 0, 0)]))
@@ -288,7 +311,9 @@ class Target:
         def is_listed() -> bool:
             assert self.watched
             port = self.watched.getsockname()[1]
-            channels = [one for one in self.manage("GET", "channels") if one["connection_details"].get("peer_port") == port]
+            channels = [
+                one for one in self.manage("GET", "channels") if one["connection_details"].get("peer_port") == port
+            ]
             for channel in channels:
                 self.names = {"$connection": channel["connection_details"]["name"], "$channel": channel["name"]}
             return bool(channels)
@@ -305,7 +330,9 @@ class Target:
         self.watch_connection()
         outcomes: dict[str, Any] = {}
         for number, (method, template, body) in enumerate(ROUTES):
-            path = re.sub(r"\{(.*?)\}", lambda found: urllib.parse.quote(self.names.get(found[1], found[1]), ""), template)
+            path = re.sub(
+                r"\{(.*?)\}", lambda found: urllib.parse.quote(self.names.get(found[1], found[1]), ""), template
+            )
             reply = self.request(method, path, body, "ann:pw")
             # Larder does not reveal whether something exists that the user may not see.
             is_refused = reply.status in (401, 403, 404) or (reply.status == 400 and b"ACCESS_REFUSED" in reply.body)
@@ -371,7 +398,9 @@ def compare(rabbitmq: Target, larder: tuple[Server, Target], user: User, run: An
     strict, default, by_rules = outcomes_of(larder, user, run)
     latest = {name: 403 if outcome == 200 and is_hidden(user, name) else outcome for name, outcome in theirs.items()}
     assert {name: (strict[name], outcome) for name, outcome in latest.items() if strict[name] != outcome} == {}
-    expected = {name: union(outcome, by_rules[name]) for name, outcome in theirs.items() if not name.endswith(LISTED_ITEMS)}
+    expected = {
+        name: union(outcome, by_rules[name]) for name, outcome in theirs.items() if not name.endswith(LISTED_ITEMS)
+    }
     assert {name: (default[name], outcome) for name, outcome in expected.items() if default[name] != outcome} == {}
 
 
@@ -390,4 +419,6 @@ def test_every_method_and_route_is_compared():
     methods = {getattr(method, "method", method).NAME for request in REQUESTS.values() for method in request}
     assert {request[-1].NAME for requests in table_amqp.METHODS.values() for request in requests} - methods <= IMPLIED
     routes = {method + " " + re.sub(r"\{.*?\}", "*", template) for method, template, _ in ROUTES}
-    assert {row.operation for row in table_amqp.Management.rows} - routes == {"GET topic-permissions/*"}, "RabbitMQ lacks it"
+    assert {row.operation for row in table_amqp.Management.rows} - routes == {"GET topic-permissions/*"}, (
+        "RabbitMQ lacks it"
+    )

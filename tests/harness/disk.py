@@ -37,7 +37,9 @@ def run(*args: object) -> str:
 class Disk:
     """A mounted file system."""
 
-    def __init__(self, mount_point: pathlib.Path, image: pathlib.Path, size: int, mkfs: Sequence[object] = EXT4) -> None:
+    def __init__(
+        self, mount_point: pathlib.Path, image: pathlib.Path, size: int, mkfs: Sequence[object] = EXT4
+    ) -> None:
         """Creates the file system in the file `image` and mounts it. Only ext4 can lose power."""
         self.mount_point, self.image, self.is_frozen = mount_point, image, False
         self.slowness: threading.Thread | None = None

@@ -26,7 +26,9 @@ BF.ADD $b $number; BF.MADD $b $number $number $number; BF.RESERVE $b 0.05 3; BF.
 BF.RESERVE $b 0.1 2 NONSCALING; BF.INSERT $b CAP 2 ITEMS $number $number
 BF.INSERT $b CAPACITY 2 ERROR 0.1 EXPANSION 2 ITEMS $number $number $number
 """.strip()
-GENERIC_COMMANDS = "RENAME $j $j; COPY $j $j DB 1 REPLACE; MOVE $j 2; PEXPIREAT $j 4102444800000; DEL $j; DEL $b; RENAME $b $b"
+GENERIC_COMMANDS = (
+    "RENAME $j $j; COPY $j $j DB 1 REPLACE; MOVE $j 2; PEXPIREAT $j 4102444800000; DEL $j; DEL $b; RENAME $b $b"
+)
 
 
 class ModuleWrites:

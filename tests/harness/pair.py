@@ -68,7 +68,9 @@ class Pair(NodeGroup):
                     server.flags += ["--hustdb-ha-address", server.address]
                 server.start()
             # Until then, a master only logs its writes for the other one.
-            wait_until(lambda: all("peer is in sync" in master.log() for master in self.masters), "the masters are in sync")
+            wait_until(
+                lambda: all("peer is in sync" in master.log() for master in self.masters), "the masters are in sync"
+            )
         except BaseException:
             self.close()
             raise

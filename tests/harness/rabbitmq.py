@@ -62,7 +62,9 @@ class RabbitMq:
         self.home = pathlib.Path(tempfile.mkdtemp(prefix="larder-test-rabbitmq-"))
         (self.home / "empty").touch()
         (self.home / "plugins").write_text("[rabbitmq_management].\n" if http_port else "[].\n")
-        management = f"management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {http_port}\ncollect_statistics_interval = 500\n"
+        management = (
+            f"management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {http_port}\ncollect_statistics_interval = 500\n"
+        )
         (self.home / "rabbitmq.conf").write_text(
             f"listeners.tcp.default = 127.0.0.1:{self.port}\nlog.console.level = error\n{management if http_port else ''}"
         )
@@ -110,7 +112,9 @@ class RabbitMq:
 
         wait_until(connect, "RabbitMQ starts", timeout=300, ignore=OSError).close()
         if self.http_port:
-            wait_until(lambda: socket.create_connection(("127.0.0.1", self.http_port)), "it serves HTTP", ignore=OSError).close()
+            wait_until(
+                lambda: socket.create_connection(("127.0.0.1", self.http_port)), "it serves HTTP", ignore=OSError
+            ).close()
 
     def stop(self) -> None:
         """Ends its session and removes its files."""

@@ -30,5 +30,7 @@ def test_the_merge_check_has_a_kill_a_failover_a_spread_database_a_restore_and_t
 def test_only_the_failover_of_the_merge_check_lacks_a_stable_leader():
     command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-p", "no:cacheprovider"]
     files = [path for path in ROOT.glob("tests/*/test_*.py") if "mark.elections" in path.read_text()]
-    listed = subprocess.check_output([*command, "-m", "elections and not long and not slow", *files], cwd=ROOT, text=True)
+    listed = subprocess.check_output(
+        [*command, "-m", "elections and not long and not slow", *files], cwd=ROOT, text=True
+    )
     assert [line for line in listed.splitlines() if "::" in line] == [f"tests/{ESSENTIAL[1]}"]

@@ -48,6 +48,14 @@ local count = redis.call('INCR', KEYS[1])
 if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
 return {count, redis.call('PTTL', KEYS[1])}
 """
+# As the scripts of job libraries, it derives further keys from a declared one.
+TAGGED = """
+for field = 1, 6 do
+  redis.call('HSET', KEYS[1] .. ':' .. field, 'data', ARGV[1])
+  redis.call('HGET', KEYS[1] .. ':' .. field, 'data')
+end
+return redis.call('INCR', KEYS[1])
+"""
 # In commands, # is a random number, @ is a random number that repeats within a sequence, and $ is a value.
 PLACEHOLDERS = str.maketrans({"#": "__rand_int__", "@": "__rand_1st__", "$": "__data__"})
 
@@ -118,6 +126,12 @@ UNPINNED = {
     "GET, 1 connection": replace(UNPINNED_GET, connection_count=1),
     "SET, 50 connections": UNPINNED_SET,
     "GET, 50 connections": UNPINNED_GET,
+    "script with undeclared keys and a hash tag": replace(
+        UNPINNED_SET,
+        commands=f"EVALSHA {hashlib.sha1(TAGGED.encode()).hexdigest()} 1 {{q#}} $",
+        fill="",
+        key_count=1_000,
+    ),
     "BullMQ jobs": replace(BULLMQ, is_pinned=False),
     "RQ jobs": replace(RQ, is_pinned=False),
 }
@@ -156,7 +170,8 @@ def start(server: Server, workload: Workload) -> None:
     os.sched_setaffinity(0, {SERVER_CORE} if workload.is_pinned else ALL_CORES)
     server.start()
     os.sched_setaffinity(0, {LOAD_CORE} if workload.is_pinned else ALL_CORES)
-    server.call("SCRIPT", "LOAD", LIMITER)
+    for script in (LIMITER, TAGGED):
+        server.call("SCRIPT", "LOAD", script)
     fill(server, workload)
 
 

@@ -69,7 +69,9 @@ def await_answers(stack: Stack) -> None:
 
 
 def resident_mib(*pids: int) -> float:
-    return sum(int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in pids) * os.sysconf("SC_PAGESIZE") / 2**20
+    return (
+        sum(int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in pids) * os.sysconf("SC_PAGESIZE") / 2**20
+    )
 
 
 @contextlib.contextmanager

@@ -48,9 +48,13 @@ def record(server: Profiled, workload: Workload, seconds: float) -> None:
 
 def main() -> None:
     parser = argument_parser(__doc__)
-    parser.add_argument("workload", nargs="?", default="SET", choices=WORKLOADS, metavar="workload", help="by default, SET")
+    parser.add_argument(
+        "workload", nargs="?", default="SET", choices=WORKLOADS, metavar="workload", help="by default, SET"
+    )
     parser.add_argument("--seconds", type=float, default=10, help="repeat the workload for at least this time")
-    parser.add_argument("--publish", action="store_true", help="replace the picture of the manual, not ./flame-graph.svg")
+    parser.add_argument(
+        "--publish", action="store_true", help="replace the picture of the manual, not ./flame-graph.svg"
+    )
     options = parser.parse_args()
     if missing := [name for name in ("valkey-benchmark", "perf", "flamegraph") if not shutil.which(name)]:
         parser.error(f"install {' and '.join(missing)}")

@@ -38,7 +38,9 @@ def rows(thread_count: int, request_count: int, round_count: int) -> Iterator[st
             os.sched_setaffinity(0, LOAD_CORES)
             fill(server, LOADS["SET"])
         for name, workload in LOADS.items():
-            rounds = [[thousand_per_second(one, workload, request_count) for one in servers] for _ in range(round_count)]
+            rounds = [
+                [thousand_per_second(one, workload, request_count) for one in servers] for _ in range(round_count)
+            ]
             larder, valkey = map(statistics.median, zip(*rounds, strict=True))
             ratios = sorted(ours / theirs for ours, theirs in rounds)
             ratio = f"{statistics.median(ratios):.2f} ({ratios[0]:.2f}..{ratios[-1]:.2f})"
@@ -47,7 +49,9 @@ def rows(thread_count: int, request_count: int, round_count: int) -> Iterator[st
 
 def main() -> None:
     parser = argument_parser(__doc__)
-    parser.add_argument("threads", nargs="*", type=int, help="by default, the powers of two that fit the servers' cores")
+    parser.add_argument(
+        "threads", nargs="*", type=int, help="by default, the powers of two that fit the servers' cores"
+    )
     parser.add_argument("--requests", type=int, default=2_000_000, help="in each round, for each thread of a server")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()

@@ -26,5 +26,7 @@ def test_a_command_ends_although_its_values_exceed_the_memory_limit(start_server
     server, keys = start_server("--maxmemory 1"), [f"key-{number}" for number in range(3000)]
     with server.connect() as client:
         client.pipeline([("ZADD", key, 1, key * 50) for key in keys])
-        wait_until(lambda: len(keys) // 2 <= int(server.info("everything")["spilled_values"]), "the values have spilled")
+        wait_until(
+            lambda: len(keys) // 2 <= int(server.info("everything")["spilled_values"]), "the values have spilled"
+        )
         assert len(client.call("ZUNION", len(keys), *keys)) == len(keys)

@@ -1,6 +1,5 @@
 """`io-threads` sets the number of worker threads."""
 
-
 import pytest
 
 from tests.harness import wait_until

@@ -36,7 +36,9 @@ def resp(*commands):
         batches = [command(size) for command in commands]
         with server.connect("greedy") as client:
             try:
-                replies = client.pipeline([one for batch in batches for one in (batch if isinstance(batch, list) else [batch])])
+                replies = client.pipeline(
+                    [one for batch in batches for one in (batch if isinstance(batch, list) else [batch])]
+                )
             except Closed:
                 return CLOSED
         nested = replies[-1] if isinstance(replies[-1], list) else []
@@ -66,7 +68,9 @@ def amqp(act):
 
 
 def put_xml(server, size):
-    request = AWSRequest("PUT", f"http://127.0.0.1:{server.s3_port}/greedy?tagging", data=b"<Tagging><TagSet/></Tagging>".ljust(size))
+    request = AWSRequest(
+        "PUT", f"http://127.0.0.1:{server.s3_port}/greedy?tagging", data=b"<Tagging><TagSet/></Tagging>".ljust(size)
+    )
     S3SigV4Auth(Credentials("greedy", SECRET), "s3", "us-east-1").add_auth(request)
     client = Http(server.s3_port)
     with contextlib.suppress(ConnectionError):
@@ -127,7 +131,13 @@ SCRIPTS_BYTES, TOPOLOGY_BYTES = SPARE_BYTES // 6 * 3 // 4, SPARE_BYTES // 3 // 2
 
 # name: (settings, request, a size that works, a size that is refused, the refusal)
 ROWS = {
-    "argument": (("proto-max-bulk-len", MIB), resp(lambda n: ("SET", "k", bytes(n))), MIB, MIB + 1, f"bulk length|{CLOSED}"),
+    "argument": (
+        ("proto-max-bulk-len", MIB),
+        resp(lambda n: ("SET", "k", bytes(n))),
+        MIB,
+        MIB + 1,
+        f"bulk length|{CLOSED}",
+    ),
     "query buffer": (("client-query-buffer-limit", 2 * MB), transaction("EXISTS", VALUE), 19, 22, CLOSED),
     "output buffer": (("client-output-buffer-limit", "normal 16mb 0 0"), resp(mget), 167, 168, CLOSED),
     "output buffer, by far": (("client-output-buffer-limit", "normal 16mb 0 0"), resp(mget), 1, 9000, CLOSED),
@@ -141,14 +151,44 @@ ROWS = {
     "unread messages": (CLIENTS, unread_messages, 115, 300, CLOSED),
     "unread pipeline": (CLIENTS, resp(lambda n: [("ECHO", VALUE)] * n), 110, 800, CLOSED),
     "reply": (CLIENTS, resp(mget), 119, 120, NO_MEMORY),
-    "reply in slices": (CLIENTS, resp(lambda n: [("RPUSH", n, VALUE)] * n, lambda n: ("LRANGE", n, 0, -1)), 110, 121, NO_MEMORY),
+    "reply in slices": (
+        CLIENTS,
+        resp(lambda n: [("RPUSH", n, VALUE)] * n, lambda n: ("LRANGE", n, 0, -1)),
+        110,
+        121,
+        NO_MEMORY,
+    ),
     "reply of a transaction": (CLIENTS, transaction("GET", "value"), 118, 120, NO_MEMORY),
     "reply to a script": (CLIENTS, resp(lambda n: ("EVAL", LUA_MGET, 0, *mget(n))), 119, 120, NO_MEMORY),
-    "repeated members": (CLIENTS, resp(lambda _: ("SADD", "s", VALUE), lambda n: ("SRANDMEMBER", "s", -n)), 115, 120, NO_MEMORY),
-    "table of LCS": (CLIENTS, resp(lambda n: ("SET", "k", "a" * n), lambda _: ("LCS", "k", "k")), 1700, 1740, NO_MEMORY),
-    "sparse filter": (CLIENTS, resp(lambda n: ("BF.INSERT", n, "CAPACITY", 10**8, "ITEMS", *range(n))), 1400, 1800, NO_MEMORY),
+    "repeated members": (
+        CLIENTS,
+        resp(lambda _: ("SADD", "s", VALUE), lambda n: ("SRANDMEMBER", "s", -n)),
+        115,
+        120,
+        NO_MEMORY,
+    ),
+    "table of LCS": (
+        CLIENTS,
+        resp(lambda n: ("SET", "k", "a" * n), lambda _: ("LCS", "k", "k")),
+        1700,
+        1740,
+        NO_MEMORY,
+    ),
+    "sparse filter": (
+        CLIENTS,
+        resp(lambda n: ("BF.INSERT", n, "CAPACITY", 10**8, "ITEMS", *range(n))),
+        1400,
+        1800,
+        NO_MEMORY,
+    ),
     "gap in a string": (CLIENTS, resp(lambda n: ("SETBIT", n, 8 * n, 1)), 11_900_000, 12_100_000, NO_MEMORY),
-    "script cache": ((), resp(lambda n: ("SCRIPT", "LOAD", b" " * n)), SCRIPTS_BYTES - 1000, 2000, "script cache has no room"),
+    "script cache": (
+        (),
+        resp(lambda n: ("SCRIPT", "LOAD", b" " * n)),
+        SCRIPTS_BYTES - 1000,
+        2000,
+        "script cache has no room",
+    ),
     "Lua state": ((), resp(lambda n: ("EVAL", LUA_TABLE, 0, n, VALUE)), 1000, 1600, "not enough memory"),
     "JSON depth": ((), resp(lambda n: ("JSON.SET", "j", "$", nested(n))), 128, 129, "recursion|level|deep"),
     "JSON path": ((), json_path(lambda n: "$." + "a" * (n - 2)), 65_536, 65_537, "path"),
@@ -158,18 +198,42 @@ ROWS = {
     "databases": ((), resp(lambda n: ("SELECT", n)), 15, 16, "out of range"),
     "bucket name": ((), resp(lambda n: ("BLOB", "CREATE", "b" * n)), 63, 64, "3 to 63"),
     "blob name": ((), resp(lambda n: ("BLOB", "BEGIN", "greedy", "n" * n)), 1024, 1025, "1024|1,024"),
-    "blob metadata": ((), resp(lambda n: ("BLOB", "BEGIN", "greedy", "n", "META", "m", "v" * n)), 2000, 2049, "at most"),
+    "blob metadata": (
+        (),
+        resp(lambda n: ("BLOB", "BEGIN", "greedy", "n", "META", "m", "v" * n)),
+        2000,
+        2049,
+        "at most",
+    ),
     "parts of an upload": ((), upload_part, 10_000, 10_001, "10,?000"),
     "bucket settings": ((), resp(lambda n: ("BLOB", "SET", "greedy", n, "v" * n)), 65_000, 1000, "at most"),
     "HTTP head": ((), http("GET", "/v1/kv/value", headers=lambda n: {"x": "v" * n}), 32_000, 33_000, "^431"),
-    "HTTP headers": ((), http("GET", "/v1/kv/value", headers=lambda n: {f"x{i}": "v" for i in range(n)}), 60, 65, "^431"),
+    "HTTP headers": (
+        (),
+        http("GET", "/v1/kv/value", headers=lambda n: {f"x{i}": "v" for i in range(n)}),
+        60,
+        65,
+        "^431",
+    ),
     "HTTP body": (CLIENTS, http("PUT", "/v1/kv/k", bytes), 11_900_000, 12_100_000, f"^507.*{NO_MEMORY}"),
     "HTTP chunks": (CLIENTS, http("PUT", "/v1/kv/k", lambda n: iter([VALUE] * n)), 118, 125, f"^507.*{NO_MEMORY}"),
-    "HTTP arguments": (CLIENTS, http("POST", "/v1/command", lambda n: ["EXISTS", *[0] * n]), 210_000, 230_000, NO_MEMORY),
+    "HTTP arguments": (
+        CLIENTS,
+        http("POST", "/v1/command", lambda n: ["EXISTS", *[0] * n]),
+        210_000,
+        230_000,
+        NO_MEMORY,
+    ),
     "HTTP reply": (CLIENTS, http("POST", "/v1/command", lambda n: [*mget(n)]), 39, 40, f"^507.*{NO_MEMORY}"),
     "HTTP commands": ((), http("POST", "/v1/pipeline", lambda n: [["PING"]] * n), 100_000, 100_001, "^400.*at most"),
     "S3 XML": (CLIENTS, put_xml, 3_900_000, 4_100_000, "SlowDown.*maxmemory-clients"),
-    "AMQP message": (CLIENTS, amqp(lambda channel, n: channel.basic_publish("", "q", bytes(n))), 5_900_000, 6_500_000, "506"),
+    "AMQP message": (
+        CLIENTS,
+        amqp(lambda channel, n: channel.basic_publish("", "q", bytes(n))),
+        5_900_000,
+        6_500_000,
+        "506",
+    ),
     "AMQP topology": ((), amqp(bind), TOPOLOGY_BYTES - MB // 2, TOPOLOGY_BYTES + MB // 2, "AMQP topology is full"),
 }
 

@@ -55,7 +55,11 @@ def test_definitions_are_imported_before_clients_connect(start_server: StartServ
 
 @pytest.mark.parametrize(
     ("text", "reason"),
-    [(None, "No such file"), ("{", "not valid JSON.*line 1.*export_definitions"), (json.dumps({"queues": "all"}), "queues")],
+    [
+        (None, "No such file"),
+        ("{", "not valid JSON.*line 1.*export_definitions"),
+        (json.dumps({"queues": "all"}), "queues"),
+    ],
 )
 def test_unusable_definitions_stop_the_start(start_server: StartServer, tmp_path, text: str | None, reason: str):
     if text:
@@ -70,7 +74,10 @@ def test_a_member_imports_definitions_and_announces_a_mapped_port(start_server: 
     member = start_server(*flags, amqp=True, ports=["cluster"])
 
     def announced() -> list[int]:
-        return [member.call("CLUSTER", "SLOTS")[0][2][1], int(member.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "larder")[1])]
+        return [
+            member.call("CLUSTER", "SLOTS")[0][2][1],
+            int(member.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "larder")[1]),
+        ]
 
     wait_until(lambda: publish_as_imported_user(member), "the definitions are imported", ignore=Exception)
     assert announced() == [first] * 2

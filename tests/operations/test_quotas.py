@@ -232,7 +232,8 @@ def test_bucket_bytes(node: Server, admin: Connection, protocol: str, size: int,
 
 
 @pytest.mark.parametrize(
-    ("protocol", "start"), (THROTTLED | {"resp": "THROTTLED ", "gearman": "SERVER_ERROR ", "amqp": "ProbableAccessDeniedError"}).items()
+    ("protocol", "start"),
+    (THROTTLED | {"resp": "THROTTLED ", "gearman": "SERVER_ERROR ", "amqp": "ProbableAccessDeniedError"}).items(),
 )
 def test_user_connections(node: Server, admin: Connection, protocol: str, start: str):
     def put_on_new_connection() -> str:
@@ -383,7 +384,9 @@ def test_an_http_batch_runs_nothing_while_it_waits(node: Server, admin: Connecti
         return b"user=tenant" in admin.call("CLIENT", "LIST")
 
     with contextlib.closing(node.http()) as http:
-        http.connection.request("POST", path, json.dumps([["INCR", "n"]] * 50_000), {"Authorization": basic("tenant:pw")})
+        http.connection.request(
+            "POST", path, json.dumps([["INCR", "n"]] * 50_000), {"Authorization": basic("tenant:pw")}
+        )
         wait_until(lambda: quotas(admin)["user-requests:tenant"][b"used"] > 1, "its commands are counted", timeout=20)
         assert is_connected()
     wait_until(lambda: not is_connected(), "the server notices the disconnect")
@@ -399,7 +402,9 @@ def test_concurrent_http_batches_run_whole_or_not_at_all(node: Server, admin: Co
 
     statuses = [sent.result() for sent in [Background(send, number) for number in range(12)]]
     assert 200 in statuses
-    assert [admin.call("GET", number) for number in range(12)] == [{200: b"2", 429: None}[status] for status in statuses]
+    assert [admin.call("GET", number) for number in range(12)] == [
+        {200: b"2", 429: None}[status] for status in statuses
+    ]
 
 
 @pytest.mark.parametrize(
@@ -448,7 +453,9 @@ def test_rq_drains_a_queue_that_has_filled_the_quota(node: Server, admin: Connec
         for _ in range(100):
             queue.enqueue(len, os.urandom(10_000))
     jobs, url = queue.jobs, f"redis://tenant:pw@127.0.0.1:{node.port}"
-    subprocess.run([sys.executable, "-c", "from rq.cli import main; main()", "worker", "--burst", "-u", url], check=True)
+    subprocess.run(
+        [sys.executable, "-c", "from rq.cli import main; main()", "worker", "--burst", "-u", url], check=True
+    )
     assert len(jobs) > 10 and {job.return_value() for job in jobs} == {10_000}
 
 

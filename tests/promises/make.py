@@ -68,7 +68,11 @@ def strings(client):
     do("APPEND", "page", "\nthe end"), do("SETRANGE", "page", 6, "SALT")
     do("SETBIT", "bits", 20_011, 1), do("SETBIT", "bits", 7, 1)
     do("BITFIELD", "bits", "SET", "u16", 100, 40_000)
-    do("SET", "ends", "in 2100", "PXAT", YEAR_2100_MS), do("SET", "ends no more", "x", "EX", 1000), do("PERSIST", "ends no more")
+    (
+        do("SET", "ends", "in 2100", "PXAT", YEAR_2100_MS),
+        do("SET", "ends no more", "x", "EX", 1000),
+        do("PERSIST", "ends no more"),
+    )
     do("SET", "ends later", "x", "EX", 1000), do("PEXPIREAT", "ends later", YEAR_2100_MS + 123)
     do("SET", "gone", "x"), do("DEL", "gone"), do("SET", "over", "x", "PX", 1)
     do("MSET", "m:1", 1, "m:2", "two"), do("SET", "m:1", "one", "XX", "KEEPTTL")
@@ -77,16 +81,26 @@ def strings(client):
     do("PFADD", "visitors", *range(50)), do("PFADD", "many visitors", *range(3000))
     do("SET", "style.css", "h1 { color: teal }", "MEDIATYPE", "text/css")
     do("SET", "page.html", "<h1>Larder</h1>", "MEDIATYPE", "text/html; charset=utf-8", "PXAT", YEAR_2100_MS)
-    do("COPY", "style.css", "copy.css"), do("SET", "moved.svg", "<svg/>", "MEDIATYPE", "image/svg+xml"), do("RENAME", "moved.svg", "logo.svg")
+    (
+        do("COPY", "style.css", "copy.css"),
+        do("SET", "moved.svg", "<svg/>", "MEDIATYPE", "image/svg+xml"),
+        do("RENAME", "moved.svg", "logo.svg"),
+    )
     do("SET", "typed no more", "x", "MEDIATYPE", "text/plain"), do("SET", "typed no more", "y")
 
 
 def hashes(client):
     """Hashes, small and large, and fields that end by themselves."""
     do = client.call
-    do("HSET", "user:1", "name", "Zoë Groß", "city", "Köln", "", "no name", b"\xfe", BINARY[:40]), do("HDEL", "user:1", "city")
+    (
+        do("HSET", "user:1", "name", "Zoë Groß", "city", "Köln", "", "no name", b"\xfe", BINARY[:40]),
+        do("HDEL", "user:1", "city"),
+    )
     do("HSET", "session", "user", "ann", "token", "t0k3n", "cart", "3 things"), do("HINCRBY", "session", "visits", 7)
-    do("HPEXPIREAT", "session", YEAR_2100_MS, "FIELDS", 2, "token", "cart"), do("HPERSIST", "session", "FIELDS", 1, "cart")
+    (
+        do("HPEXPIREAT", "session", YEAR_2100_MS, "FIELDS", 2, "token", "cart"),
+        do("HPERSIST", "session", "FIELDS", 1, "cart"),
+    )
     do("HSET", "all end", "a", 1, "b", 2), do("HPEXPIREAT", "all end", YEAR_2100_MS + 5, "FIELDS", 2, "a", "b")
     in_parts(client, "HSET", "stock", each=((f"item {number}", line(number, 3)) for number in range(700)))
     do("PEXPIREAT", "stock", YEAR_2100_MS)
@@ -95,14 +109,42 @@ def hashes(client):
 def lists_and_sets(client):
     """Lists, sets and sorted sets in their forms, and each way of changing them."""
     do = client.call
-    do("RPUSH", "jobs", "a", "b", "c", "", b"\xff", "c", "d"), do("LPUSH", "jobs", "first", "zeroth"), do("LSET", "jobs", 2, "A")
-    do("LINSERT", "jobs", "BEFORE", "b", "before b"), do("LREM", "jobs", 0, "c"), do("LTRIM", "jobs", 1, -2), do("RPUSH", "one", "x")
+    (
+        do("RPUSH", "jobs", "a", "b", "c", "", b"\xff", "c", "d"),
+        do("LPUSH", "jobs", "first", "zeroth"),
+        do("LSET", "jobs", 2, "A"),
+    )
+    (
+        do("LINSERT", "jobs", "BEFORE", "b", "before b"),
+        do("LREM", "jobs", 0, "c"),
+        do("LTRIM", "jobs", 1, -2),
+        do("RPUSH", "one", "x"),
+    )
     do("LMOVE", "jobs", "one", "LEFT", "RIGHT"), do("RPUSH", "done", "x"), do("LPOP", "done")
     do("SADD", "integers", *range(-5, 30), 2**40), do("SREM", "integers", 7), do("SADD", "small integers", 1, 2, 3)
     do("SADD", "tags", "red", "green", "", b"\x80", "blue"), do("SMOVE", "tags", "other tags", "blue")
     in_parts(client, "SADD", "words", each=((line(number, 2),) for number in range(1200)))
     do("SINTERSTORE", "both", "integers", "small integers")
-    do("ZADD", "scores", "12.5", "ada", 95, "bob", "-inf", "low", "+inf", "high", "0.1", "tenth", 95, "bea", "5e-324", "tiny", 0, "")
+    do(
+        "ZADD",
+        "scores",
+        "12.5",
+        "ada",
+        95,
+        "bob",
+        "-inf",
+        "low",
+        "+inf",
+        "high",
+        "0.1",
+        "tenth",
+        95,
+        "bea",
+        "5e-324",
+        "tiny",
+        0,
+        "",
+    )
     do("ZINCRBY", "scores", "0.25", "ada"), do("ZREM", "scores", "bob")
     in_parts(client, "ZADD", "laps", each=((number * 7919 % 1000 / 8, line(number, 1)) for number in range(1000)))
     do("GEOADD", "cities", "6.9603", "50.9375", "Köln", "13.4050", "52.5200", "Berlin")
@@ -115,9 +157,16 @@ def streams(client):
         do("XADD", "events", f"{1_700_000_000_000 + number}-{number % 3}", "kind", WORDS[number % 10], "number", number)
     do("XADD", "events", "1700000009999-7", "other", "fields", "", b"\xff")
     do("XTRIM", "events", "MAXLEN", 240), do("XDEL", "events", "1700000000100-1", "1700000000200-2")
-    do("XGROUP", "CREATE", "events", "readers", 0), do("XGROUP", "CREATE", "events", "late", "$"), do("XGROUP", "CREATE", "events", "x", 0)
+    (
+        do("XGROUP", "CREATE", "events", "readers", 0),
+        do("XGROUP", "CREATE", "events", "late", "$"),
+        do("XGROUP", "CREATE", "events", "x", 0),
+    )
     do("XGROUP", "DESTROY", "events", "x"), do("XGROUP", "CREATECONSUMER", "events", "readers", "idle")
-    do("XGROUP", "CREATECONSUMER", "events", "readers", "left"), do("XGROUP", "DELCONSUMER", "events", "readers", "left")
+    (
+        do("XGROUP", "CREATECONSUMER", "events", "readers", "left"),
+        do("XGROUP", "DELCONSUMER", "events", "readers", "left"),
+    )
     do("XREADGROUP", "GROUP", "readers", "ann", "COUNT", 20, "STREAMS", "events", ">")
     do("XREADGROUP", "GROUP", "readers", b"b\xff", "COUNT", 3, "STREAMS", "events", ">")
     do("XACK", "events", "readers", "1700000000013-1", "1700000000014-2")
@@ -137,7 +186,11 @@ def hustdb(client):
     do("HUSTDB", "HSET", "table:hash", "dup", "x", 0, 77, "DUP"), do("HUSTDB", "HDEL", "table:hash", "cy", 0)
     do("HUSTDB", "HINCRBY", "table:hash", "hits", 5, 0, 0), do("HUSTDB", "HINCRBY", "table:hash", "hits", 6, 0, 0)
     do("HPEXPIREAT", "table:hash", YEAR_2100_MS, "FIELDS", 1, "bob")
-    do("HUSTDB", "SADD", "table:set", "x", 0, 0), do("HUSTDB", "SADD", "table:set", "x", 0, 0), do("HUSTDB", "SADD", "table:set", "y", 0, 9, "DUP")
+    (
+        do("HUSTDB", "SADD", "table:set", "x", 0, 0),
+        do("HUSTDB", "SADD", "table:set", "x", 0, 0),
+        do("HUSTDB", "SADD", "table:set", "y", 0, 9, "DUP"),
+    )
     do("HUSTDB", "ZADD", "table:scores", 5, "x", 0, 0, 0), do("HUSTDB", "ZADD", "table:scores", 6, "x", 1, 0, 0)
     do("HUSTDB", "ZADD", "table:scores", 1, "y", 0, 0, 0)
 
@@ -149,11 +202,35 @@ def databases(client):
         do("SELECT", number), do("SET", "database", f"written in {number}"), do("HSET", "h", "in", number)
     do("SWAPDB", 5, 9), do("SELECT", 2), do("FLUSHDB"), do("SELECT", 0)
     do("SET", "to move", "moved here"), do("MOVE", "to move", 1)
-    do("MULTI"), do("SET", "tx:1", 1), do("SELECT", 15), do("RPUSH", "tx:2", "a", "b"), do("SELECT", 0), do("ZADD", "tx:3", 1, "m"), do("SADD", "tx:4", "s", 1), do("EXEC")
-    do("XADD", "log", "1-1", "a", "b"), do("XGROUP", "CREATE", "log", "g", 0), do("XREADGROUP", "GROUP", "g", "c", "STREAMS", "log", ">")
-    do("EVAL", "for i, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1] .. i) end", 3, "script:1", "script:2", "script:3", "by a script ")
+    (
+        do("MULTI"),
+        do("SET", "tx:1", 1),
+        do("SELECT", 15),
+        do("RPUSH", "tx:2", "a", "b"),
+        do("SELECT", 0),
+        do("ZADD", "tx:3", 1, "m"),
+        do("SADD", "tx:4", "s", 1),
+        do("EXEC"),
+    )
+    (
+        do("XADD", "log", "1-1", "a", "b"),
+        do("XGROUP", "CREATE", "log", "g", 0),
+        do("XREADGROUP", "GROUP", "g", "c", "STREAMS", "log", ">"),
+    )
+    do(
+        "EVAL",
+        "for i, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1] .. i) end",
+        3,
+        "script:1",
+        "script:2",
+        "script:3",
+        "by a script ",
+    )
     do("FUNCTION", "LOAD", LIBRARY), do("FUNCTION", "LOAD", COUNTING), do("FUNCTION", "LOAD", "REPLACE", COUNTING)
-    do("FUNCTION", "LOAD", "#!lua name=gone\nredis.register_function('gone', function() end)"), do("FUNCTION", "DELETE", "gone")
+    (
+        do("FUNCTION", "LOAD", "#!lua name=gone\nredis.register_function('gone', function() end)"),
+        do("FUNCTION", "DELETE", "gone"),
+    )
     do("FCALL", "count_up", 1, "counted", 3)
 
 
@@ -171,7 +248,9 @@ def spilled(client):
 
 def info(client, name: str) -> int:
     """A number of INFO."""
-    return int(next(one for one in client.call("INFO").decode().splitlines() if one.startswith(name + ":")).partition(":")[2])
+    return int(
+        next(one for one in client.call("INFO").decode().splitlines() if one.startswith(name + ":")).partition(":")[2]
+    )
 
 
 def large(client):
@@ -224,6 +303,7 @@ def kill_in_checkpoint(data_dir: pathlib.Path):
 
 def pack(data_dir: pathlib.Path):
     """The directory as an archive that says nothing of who made it."""
+
     def plain(member: tarfile.TarInfo) -> tarfile.TarInfo:
         member.uid = member.gid = member.mtime = 0
         member.uname = member.gname = ""
@@ -232,7 +312,10 @@ def pack(data_dir: pathlib.Path):
     taken = sum(file.stat().st_blocks * 512 for file in data_dir.rglob("*") if file.is_file())
     with tarfile.open(check.HERE / f"{data_dir.name}.tar.xz", "w:xz", preset=9) as archive:
         archive.add(data_dir, data_dir.name, filter=plain)
-    print(f"{data_dir.name}: {taken} bytes on disk:", sorted(str(file.relative_to(data_dir)) for file in data_dir.rglob("*") if file.is_file()))
+    print(
+        f"{data_dir.name}: {taken} bytes on disk:",
+        sorted(str(file.relative_to(data_dir)) for file in data_dir.rglob("*") if file.is_file()),
+    )
 
 
 def main():
@@ -242,7 +325,10 @@ def main():
         for name, write in zip(check.NAMES, (stop_cleanly, kill_in_checkpoint)):
             write(pathlib.Path(folder, name))
             pack(pathlib.Path(folder, name))
-            with tempfile.TemporaryDirectory(prefix="larder-make-") as copy, check.served(check.unpack(name, pathlib.Path(copy))) as client:
+            with (
+                tempfile.TemporaryDirectory(prefix="larder-make-") as copy,
+                check.served(check.unpack(name, pathlib.Path(copy))) as client,
+            ):
                 expected[name] = check.read_everything(client)
     with open(check.HERE / "expected.json", "w", encoding="utf-8") as file:
         json.dump(expected, file, ensure_ascii=False, indent=0, sort_keys=True)

@@ -67,7 +67,9 @@ def read_all(primary: Server) -> list[list[Any]]:
     with primary.connect() as connection:
         for db in range(3):
             for key in sorted(connection.pipeline([("SELECT", db), ("KEYS", "*")])[1]):
-                payload, expires, text = connection.pipeline([(name, key) for name in ("DUMP", "PEXPIRETIME", "JSON.GET")])
+                payload, expires, text = connection.pipeline(
+                    [(name, key) for name in ("DUMP", "PEXPIRETIME", "JSON.GET")]
+                )
                 document = None if isinstance(text, Refused) else text.decode()
                 found.append([db, key.decode(), base64.b64encode(payload).decode(), expires, document])
     return found
@@ -108,7 +110,9 @@ def run(primary: Server, replica: Server, cluster: Cluster | None, seed: int, wr
     verified = run_larder("verify", f"redis://{primary.host}:{primary.port}", "--port", replica.port, timeout=600)
     info = replica.info("replication")
     print(f"{accepted} accepted writes to documents and filters, and {others.round_count} rounds of other types")
-    print(f"full syncs: {primary.sync_counts()[0]}; keys fetched since the last start: {info['replicaof_fetched_keys']}")
+    print(
+        f"full syncs: {primary.sync_counts()[0]}; keys fetched since the last start: {info['replicaof_fetched_keys']}"
+    )
     print(verified.stdout + verified.stderr)
     return verified.returncode
 

@@ -113,8 +113,15 @@ def test_a_snapshot_may_exceed_the_memory(start_cluster, primary):
         for start in range(0, 30_000, 1000):
             values = [random.randbytes(400) for _ in range(1000)]
             pairs = [word for number, value in enumerate(values, start) for word in (number, value)]
-            commands = [("MSET", *pairs), ("HSET", "hash", *pairs), ("ZADD", "zset", *pairs), ("RPUSH", "list", *values)]
-            client.pipeline([*commands, ("SADD", "set", *values), *(("XADD", "stream", "*", "f", one) for one in values)])
+            commands = [
+                ("MSET", *pairs),
+                ("HSET", "hash", *pairs),
+                ("ZADD", "zset", *pairs),
+                ("RPUSH", "list", *values),
+            ]
+            client.pipeline(
+                [*commands, ("SADD", "set", *values), *(("XADD", "stream", "*", "f", one) for one in values)]
+            )
         client.pipeline([("XGROUP", "CREATE", "stream", "g", 0), ("EXPIRE", "hash", 9000), ("EXPIRE", "stream", 9000)])
         client.call("XREADGROUP", "GROUP", "g", "c", "COUNT", 600, "STREAMS", "stream", ">")
     node = follow(cluster, primary)

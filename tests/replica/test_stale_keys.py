@@ -71,7 +71,11 @@ def test_values_are_installed_at_their_offset_also_after_a_crash(server, primary
     link.sendall(later)
     wait_for(server, stale_keys=0, offset=primary.offset + len(later))
     assert server.call("JSON.GET", "moved") == KEPT[:-1] + b",7]"
-    assert [server.call("PEXPIRETIME", "moved"), server.call("EXISTS", "doc"), server.call("GET", "plain")] == [FAR, 0, b"2"]
+    assert [server.call("PEXPIRETIME", "moved"), server.call("EXISTS", "doc"), server.call("GET", "plain")] == [
+        FAR,
+        0,
+        b"2",
+    ]
     with server.connect() as connection:
         assert connection.pipeline([("SELECT", 2), ("JSON.GET", "copy")])[1] == KEPT
     assert (0, b"plain") not in primary.fetched
@@ -84,7 +88,9 @@ def test_a_value_does_not_overwrite_the_writes_after_its_offset(server, primary)
     link.sendall(DELETION)
     wait_until(lambda: primary.fetched, "the key is fetched")
     link.sendall(before + stream("JSON.ARRPOP doc $ 0"))
-    wait_until(lambda: server.call("JSON.GET", "doc") == b'[{"id":1}]', "the later write is applied to the fetched value")
+    wait_until(
+        lambda: server.call("JSON.GET", "doc") == b'[{"id":1}]', "the later write is applied to the fetched value"
+    )
 
 
 def test_a_result_that_depends_on_the_document_or_on_settings_is_fetched(server, primary):
@@ -152,12 +158,20 @@ def test_many_new_filters_are_marked_together(server, primary, error):
     server.call("BF.ADD", "old", "a")
     dumped = server.call("DUMP", "old")
     server.call("FLUSHALL")
-    commands = encode("RESTORE", "old", 0, dumped) + b"".join(encode("BF.ADD", f"f{n}", "a") for n in range(100)) + stream("BF.ADD old b")
+    commands = (
+        encode("RESTORE", "old", 0, dumped)
+        + b"".join(encode("BF.ADD", f"f{n}", "a") for n in range(100))
+        + stream("BF.ADD old b")
+    )
     primary.offset, primary.dump_error = len(commands), error
     primary.values = {(0, b"f%d" % n): (dumped, -1) for n in range(100)}
     follow(server, primary).sendall(commands)
     wait_for(server, offset=len(commands))
-    assert [server.call("DBSIZE"), server.call("BF.EXISTS", "f99", "a"), server.call("BF.EXISTS", "old", "b")] == [101, 1, 1]
+    assert [server.call("DBSIZE"), server.call("BF.EXISTS", "f99", "a"), server.call("BF.EXISTS", "old", "b")] == [
+        101,
+        1,
+        1,
+    ]
     assert len(primary.fetched) + int(server.info("replication")["replicaof_stale_keys"]) >= 100
     assert (0, b"old") not in primary.fetched
 
@@ -201,10 +215,14 @@ def test_a_fetched_stream_is_installed_only_if_it_fits_in_memory(start_server, p
     primary.offset, primary.values = len(commands), {(0, b"s"): (source.call("DUMP", "s"), -1)}
     server = start_server("--partitions 4", kind=Confined, group_bytes=group_bytes)
     follow(server, primary).sendall(commands)
-    wait_until(lambda: server.call("EXISTS", "s") or server.info("replication")["replicaof_state"] == "failed", "an outcome")
+    wait_until(
+        lambda: server.call("EXISTS", "s") or server.info("replication")["replicaof_state"] == "failed", "an outcome"
+    )
     assert server.peak_bytes() < group_bytes
     assert server.call("XLEN", "s") == (mib << 6 if state == "connected" else 0)
-    assert ("run REPLICAOF with REPLACE" in wait_for_state(server, state).get("replicaof_error", "")) == (state == "failed")
+    assert ("run REPLICAOF with REPLACE" in wait_for_state(server, state).get("replicaof_error", "")) == (
+        state == "failed"
+    )
 
 
 def test_a_fetched_value_of_an_unknown_type_stops_the_link_until_it_is_gone(server, primary):
@@ -233,7 +251,9 @@ def test_index_definitions_are_skipped_but_not_the_removal_of_their_documents(st
     server = start_server(http=True)
     link = follow(server, primary)
     assert "search-index-skipped" not in findings(server)
-    commands = stream("FT._CREATEIFNX i SCHEMA a TEXT; FT.CREATE j SCHEMA a TAG; FT._DROPINDEXIFX i _FORCEKEEPDOCS; SET k 1")
+    commands = stream(
+        "FT._CREATEIFNX i SCHEMA a TEXT; FT.CREATE j SCHEMA a TAG; FT._DROPINDEXIFX i _FORCEKEEPDOCS; SET k 1"
+    )
     link.sendall(commands)
     wait_for(server, offset=len(commands))
     server.restart()

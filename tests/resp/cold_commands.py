@@ -178,7 +178,9 @@ STREAM = Type(
         "XREVRANGE k + -",
         "XREAD STREAMS k 0",
         COPY + "XTRIM c MINID 1-#90; XSETID c 3-0; XLEN c",
-        "!" + COPY + "XCFGSET c IDMP-MAXSIZE 5; XIDMPRECORD c p m 1-#50; XGROUP CREATE c g 0; XNACK c g FAIL IDS 1 1-#50 FORCE",
+        "!"
+        + COPY
+        + "XCFGSET c IDMP-MAXSIZE 5; XIDMPRECORD c p m 1-#50; XGROUP CREATE c g 0; XNACK c g FAIL IDS 1 1-#50 FORCE",
         COPY + "XADD c MAXLEN 10 3-0 field value; XRANGE c - +",
         COPY + "XGROUP CREATE c g 0; +XREADGROUP GROUP g one STREAMS c >; XPENDING c g",
         "XACK c g 1-#5 1-#95; ?XPENDING c g - + 1000; XCLAIM c g two 0 1-#20; XAUTOCLAIM c g two 0 1-#30 COUNT 100",

@@ -104,7 +104,9 @@ def test_a_replicated_key_has_the_initial_frequency(start_cluster):
     assert follower.call("OBJECT", "FREQ", "key") == 5
 
 
-@pytest.mark.parametrize("wrap", [list, lambda commands: [("MULTI",), *commands, ("EXEC",)]], ids=["pipeline", "transaction"])
+@pytest.mark.parametrize(
+    "wrap", [list, lambda commands: [("MULTI",), *commands, ("EXEC",)]], ids=["pipeline", "transaction"]
+)
 @pytest.mark.parametrize("command", [("GET",), ("SET", "x")], ids=["GET", "SET"])
 def test_each_use_in_a_batch_can_raise_the_frequency(start_server, wrap, command):
     """A thousand uses raise the counter from 5 to about 19."""

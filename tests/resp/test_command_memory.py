@@ -128,7 +128,9 @@ COMMON_GROUPS = ["generic", "scripting"]
 SERVER_GROUPS = "connection pubsub server transactions"
 TYPES = {
     "string": Type("string bitmap hyperloglog", string, "STRLEN k", "GET k"),
-    "hash": Type(f"hash {SERVER_GROUPS}", batches(("HSET", "k"), lambda n, e: (f"field:{n}", e)), "HLEN k", "HGETALL k"),
+    "hash": Type(
+        f"hash {SERVER_GROUPS}", batches(("HSET", "k"), lambda n, e: (f"field:{n}", e)), "HLEN k", "HGETALL k"
+    ),
     "set": Type("set", batches(("SADD", "k"), lambda _, e: [e]), "SCARD k", "SMEMBERS k"),
     "sorted-set": Type("sorted-set geo", batches(("ZADD", "k"), lambda n, e: (n, e)), "ZCARD k", "ZRANGE k 0 -1"),
     "list": Type("list", batches(("RPUSH", "k"), lambda _, e: [e]), "LLEN k", "LRANGE k 0 -1"),

@@ -25,7 +25,9 @@ def fill(server, value_bytes=100_000):
     value, count = os.urandom(value_bytes), MB // value_bytes
     with server.connect() as client:
         for batch in range(130):
-            assert client.call("MSET", *(word for key in range(count) for word in (f"old:{batch}:{key}", value))) == b"OK"
+            assert (
+                client.call("MSET", *(word for key in range(count) for word in (f"old:{batch}:{key}", value))) == b"OK"
+            )
     wait_until(lambda: memory_parts(server)["clients"]["limit"] < 56 * MB, "the clients have little memory")
     return value
 
@@ -46,7 +48,10 @@ def test_a_transaction_takes_a_cold_list(server, is_full):
         assert client.call("CONFIG", "SET", "maxmemory", 0) == b"OK"
         if is_full:
             fill(server)
-        assert client.pipeline([("MULTI",), ("LRANGE", "events", 0, -1), ("DEL", "events"), ("EXEC",)])[-1] == [EVENTS, 1]
+        assert client.pipeline([("MULTI",), ("LRANGE", "events", 0, -1), ("DEL", "events"), ("EXEC",)])[-1] == [
+            EVENTS,
+            1,
+        ]
     assert memory_parts(server)["pages"]["used"] == 0
     assert server.peak_bytes() < GROUP_BYTES
 
@@ -69,7 +74,10 @@ def test_values_spill_for_a_reply_under_the_locks_of_its_command(server):
     fill(server)
     with server.connect() as client:
         assert client.call("SET", "value", VALUE) == b"OK"
-        assert client.pipeline([("MULTI",), ("INCR", "n"), ("MGET", *["value"] * 16_000), ("EXEC",)])[-1] == [1, [VALUE] * 16_000]
+        assert client.pipeline([("MULTI",), ("INCR", "n"), ("MGET", *["value"] * 16_000), ("EXEC",)])[-1] == [
+            1,
+            [VALUE] * 16_000,
+        ]
     assert server.peak_bytes() < GROUP_BYTES
 
 
@@ -77,7 +85,9 @@ def test_values_spill_for_a_reply_under_the_locks_of_its_command(server):
 @pytest.mark.serial
 def test_values_spill_for_a_script(server):
     fill(server)
-    name = server.call("SCRIPT", "LOAD", "local rows = {} for i = 1, 300000 do rows[i] = {i, i, i, i, i, i, i, i} end return #rows")
+    name = server.call(
+        "SCRIPT", "LOAD", "local rows = {} for i = 1, 300000 do rows[i] = {i, i, i, i, i, i, i, i} end return #rows"
+    )
     assert server.call("EVALSHA", name, 1, "key") == 300_000
     assert server.peak_bytes() < GROUP_BYTES
 
@@ -91,7 +101,9 @@ def test_new_data_does_not_take_the_memory_of_a_request(server):
         wait_until(lambda: memory_parts(server)["clients"]["used"] > 90 * MB, "it has arrived")
         for key in range(1300):
             assert writer.call("SET", key, bytes(100_000)) == b"OK"
-        wait_until(lambda: int(server.info("memory")["used_memory"]) < 90 * MB, "the new values have spilled", timeout=20)
+        wait_until(
+            lambda: int(server.info("memory")["used_memory"]) < 90 * MB, "the new values have spilled", timeout=20
+        )
         client.send(request[-10:])
         assert client.read() == 0
     assert server.peak_bytes() < GROUP_BYTES
@@ -112,10 +124,14 @@ def test_the_log_says_why_a_connection_is_closed(start_server):
     server = start_server("--maxmemory-clients 5mb")
     with server.connect() as client:
         assert client.call("ECHO", bytes(6 * MB)) == Refused(NO_MEMORY)
-    wait_until(lambda: "connection closed: its request needs more memory" in server.log(), "the refusal is logged", timeout=20)
+    wait_until(
+        lambda: "connection closed: its request needs more memory" in server.log(), "the refusal is logged", timeout=20
+    )
     with server.connect() as client:
         assert client.call("CLIENT", "SETNAME", "n" * MB) == b"OK"
         assert server.call("CONFIG", "SET", "maxmemory-clients", "200kb") == b"OK"
         with pytest.raises(Closed):
             client.call("PING")
-    wait_until(lambda: "connection closed: maxmemory-clients is reached" in server.log(), "the eviction is logged", timeout=20)
+    wait_until(
+        lambda: "connection closed: maxmemory-clients is reached" in server.log(), "the eviction is logged", timeout=20
+    )

@@ -107,9 +107,15 @@ def test_a_producer_adds_each_message_once_within_the_window(either):  # noqa: F
     assert [info[name] for name in names] == [4, 100, 100, 2, 4, 4, 2]
     check(
         either,
-        ("XADD s IDMP p a 99999999999999 f v", Refused("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs")),
+        (
+            "XADD s IDMP p a 99999999999999 f v",
+            Refused("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"),
+        ),
         ("XADD s IDMP '' a * f v", Refused("ERR syntax error, IDMP requires a non-empty producer ID")),
-        (f"XIDMPRECORD s p a {hashed.decode()}", Refused("ERR IID already exists for this producer with a different stream ID")),
+        (
+            f"XIDMPRECORD s p a {hashed.decode()}",
+            Refused("ERR IID already exists for this producer with a different stream ID"),
+        ),
         ("XIDMPRECORD s p z 7-7", Refused("ERR No such message in stream")),
         (f"XIDMPRECORD s p z {hashed.decode()}", b"OK"),
         ("XADD s IDMP p z * f v", hashed),
@@ -163,12 +169,19 @@ def test_producers_and_released_entries_survive_restarts_and_exports(server, tmp
 
 @pytest.mark.long
 def test_producers_and_released_entries_wait_for_the_upgrade_of_a_cluster(server, start_cluster):
-    for command in ["XADD s 1-1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g ada STREAMS s >", "XNACK s g FAIL IDS 1 1-1"]:
+    for command in [
+        "XADD s 1-1 f v",
+        "XGROUP CREATE s g 0",
+        "XREADGROUP GROUP g ada STREAMS s >",
+        "XNACK s g FAIL IDS 1 1-1",
+    ]:
         server.call(*command.split())
     node = start_forwarding_cluster(start_cluster, size=1).leader()
     assert node.call("RESTORE", "s", 0, server.call("DUMP", "s")) == b"OK"
     assert node.call("XPENDING", "s", "g")[3] == [[b"xnack", b"1"]]
-    later = [command.split() for command in ("XNACK s g FAIL IDS 1 1-1", "XADD s IDMP p 1 * f v", "XCFGSET s IDMP-MAXSIZE 5")]
+    later = [
+        command.split() for command in ("XNACK s g FAIL IDS 1 1-1", "XADD s IDMP p 1 * f v", "XCFGSET s IDMP-MAXSIZE 5")
+    ]
     assert all("larder cluster upgrade" in str(node.call(*command)) for command in later)
     upgrade(node)
     wait_until_upgraded(node)
@@ -185,7 +198,9 @@ def test_producers_and_released_entries_move_to_redis_and_back(server, start_ser
         check_both(target, ids)
 
 
-@pytest.mark.parametrize(("flags", "name", "version"), [("", b"redis", "7.4.0"), ("--redis-version 7.2.4", b"larder", "7.2.4")])
+@pytest.mark.parametrize(
+    ("flags", "name", "version"), [("", b"redis", "7.4.0"), ("--redis-version 7.2.4", b"larder", "7.2.4")]
+)
 def test_the_reported_version_follows_its_setting(start_server, flags, name, version):
     server = start_server(flags)
     for expected in [(name, version), (b"redis", "8.8.0")]:
@@ -197,7 +212,13 @@ def test_the_reported_version_follows_its_setting(start_server, flags, name, ver
 
 
 def test_a_field_that_is_about_to_expire_has_a_second_left(either):  # noqa: F811
-    commands = [("MULTI",), ("HSET", "h", "f", 1), ("HPEXPIRE", "h", 400, "FIELDS", 1, "f"), ("HTTL", "h", "FIELDS", 1, "f"), ("EXEC",)]
+    commands = [
+        ("MULTI",),
+        ("HSET", "h", "f", 1),
+        ("HPEXPIRE", "h", 400, "FIELDS", 1, "f"),
+        ("HTTL", "h", "FIELDS", 1, "f"),
+        ("EXEC",),
+    ]
     with either.connect() as connection:
         assert connection.pipeline(commands)[-1][-1] == [1]
 

@@ -1,5 +1,6 @@
 """Locks never make a script fail, and a script that can reach only its declared keys does not lock the others."""
 
+import random
 import threading
 
 import pytest
@@ -52,6 +53,35 @@ def test_a_script_that_writes_and_then_uses_an_undeclared_key_never_fails(start_
 def test_a_function_that_writes_and_then_uses_an_undeclared_key_never_fails(start_server):
     server = start_server(env={"TOKIO_WORKER_THREADS": "4"})
     run_rounds(server, 300, ["FUNCTION", "LOAD", "REPLACE", LIBRARY], ["FCALL", "f"])
+
+
+def test_scripts_that_lock_undeclared_keys_late_are_atomic_and_act_once(start_server):
+    server = start_server(env={"TOKIO_WORKER_THREADS": "4"})
+    accounts, rounds = [f"account:{number}" for number in range(4)], 1000
+    transfer = """
+    redis.call('RPUSH', KEYS[1], 'x')
+    redis.call('PUBLISH', 'transfers', 'x')
+    redis.call('DECR', ARGV[1])
+    for _ = 1, 2000 do end
+    redis.call('INCR', ARGV[2])
+    """
+    total = "local sum = 0 for _, key in ipairs(ARGV) do sum = sum + (redis.call('GET', key) or 0) end return sum"
+
+    def run_scripts(number: int) -> None:
+        dice = random.Random(number)
+        with server.connect() as client:
+            for _ in range(rounds):
+                assert client.call("EVAL", transfer, 1, f"done:{number}", *dice.sample(accounts, 2)) is None
+                assert client.call("EVAL", total, 1, f"done:{number}", *accounts) == 0
+                assert sum(int(value or 0) for value in client.call("MGET", *accounts)) == 0
+
+    with server.connect() as subscriber:
+        subscriber.call("SUBSCRIBE", "transfers")
+        run_threads(*(lambda number=number: run_scripts(number) for number in range(SCRIPT_CLIENTS)))
+        server.call("PUBLISH", "transfers", "end")
+        messages = list(iter(lambda: subscriber.read()[2], b"end"))
+    assert len(messages) == SCRIPT_CLIENTS * rounds
+    assert [server.call("LLEN", f"done:{number}") for number in range(SCRIPT_CLIENTS)] == [rounds] * SCRIPT_CLIENTS
 
 
 def test_a_script_with_only_declared_keys_leaves_other_partitions_free(start_server):

@@ -58,7 +58,10 @@ def test_a_script_keeps_no_memory_for_a_large_reply_that_it_has_read(server):
 
 @pytest.mark.parametrize(
     "take",
-    [("GETJOB", "NOHANG", "COUNT", 1000, "WORKER", "w" * 100, "FROM", "k"), ("AMQP", "TAKE", "w" * 100, 0, 1 << 20, "k", 1000)],
+    [
+        ("GETJOB", "NOHANG", "COUNT", 1000, "WORKER", "w" * 100, "FROM", "k"),
+        ("AMQP", "TAKE", "w" * 100, 0, 1 << 20, "k", 1000),
+    ],
     ids=lambda take: take[0],
 )
 def test_leases_are_refused_before_they_exhaust_the_process(start_server, take):

@@ -97,7 +97,12 @@ def test_minio_localhost_is_the_server_unless_it_is_a_bucket(server):
     def status(method, path):
         return send_signed(server, method, url_of(server, path, "minio.localhost")).status
 
-    assert [status("GET", "/"), status("GET", "/two/f"), status("HEAD", "/"), status("PUT", "/")] == [200, 200, 404, 200]
+    assert [status("GET", "/"), status("GET", "/two/f"), status("HEAD", "/"), status("PUT", "/")] == [
+        200,
+        200,
+        404,
+        200,
+    ]
     assert [status("DELETE", "/two/f"), status("PUT", "/a")] == [204, 200]
     assert (contents(server.client(), "two"), contents(server.client(), "minio")) == ({"f": b"kept"}, {"a": b""})
 
@@ -110,7 +115,10 @@ def test_a_leading_slash_is_part_of_the_key_unless_the_setting_strips_it(server)
     assert send_form(server, "/two", s3.generate_presigned_post("two", "/dir/h")["fields"]).status == 204
     assert [one["Key"] for one in s3.list_objects_v2(Bucket="two", Prefix="/dir/")["Contents"]] == ["dir/g", "dir/h"]
     s3.delete_objects(Bucket="two", Delete={"Objects": [{"Key": "/f"}, {"Key": "/dir/h"}]})
-    assert (contents(s3, "two"), s3.get_object(Bucket="two", Key="/dir/g")["Body"].read()) == ({"dir/g": b"kept"}, b"kept")
+    assert (contents(s3, "two"), s3.get_object(Bucket="two", Key="/dir/g")["Body"].read()) == (
+        {"dir/g": b"kept"},
+        b"kept",
+    )
 
 
 def test_the_setting_takes_only_host_names(server):

@@ -34,7 +34,9 @@ def names(server):
 
 
 def forcing(s3):
-    s3.meta.events.register("before-sign.s3", lambda request, **_: request.headers.add_header(*next(iter(FORCE.items()))))
+    s3.meta.events.register(
+        "before-sign.s3", lambda request, **_: request.headers.add_header(*next(iter(FORCE.items())))
+    )
     return s3
 
 
@@ -43,7 +45,9 @@ def test_a_name_is_destroyed_with_its_folder_and_a_bucket_with_everything(server
     s3 = fill(server, is_versioned=is_versioned)
     s3.delete_object(Bucket="box", Key="dir/a")
     with server.connect() as client:
-        client.pipeline([("BLOB", "PUT", "box", name, "x") for number in range(1100) for name in ("dir", f"dir/{number}")])
+        client.pipeline(
+            [("BLOB", "PUT", "box", name, "x") for number in range(1100) for name in ("dir", f"dir/{number}")]
+        )
         client.call("BLOB", "PUT", "box", b"dir/\xff", "x")
     assert send(server, "DELETE", "/box/dir", headers=FORCE).status == 403
     assert send_signed(server, "DELETE", "/box/dir", headers={"x-minio-force-delete": "perhaps"}).status == 400

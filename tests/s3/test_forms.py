@@ -22,7 +22,9 @@ def server(start_server):
 def post(server, file, sizes=None, end=END):
     conditions = [["content-length-range", *sizes]] if sizes else None
     fields = server.client().generate_presigned_post("box", "a", Conditions=conditions)["fields"] | {"file": ""}
-    head = "\r\n".join(f'--x\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}' for name, value in fields.items())
+    head = "\r\n".join(
+        f'--x\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}' for name, value in fields.items()
+    )
     return send(server, "POST", "/box", head.encode() + file + end, {"Content-Type": "multipart/form-data; boundary=x"})
 
 
@@ -46,4 +48,7 @@ def test_a_file_outside_the_policy_or_without_an_end_is_not_stored(server, size)
     assert server.call("BLOB", "LIST", "box", "")[0] == []
     wait_until(lambda: not server.blob_files(), "no file is left")
     assert post(server, file, (len(file), len(file))).status == 204
-    assert (server.client().get_object(Bucket="box", Key="a")["Body"].read(), len(server.blob_files())) == (file, size > 10)
+    assert (server.client().get_object(Bucket="box", Key="a")["Body"].read(), len(server.blob_files())) == (
+        file,
+        size > 10,
+    )

@@ -205,6 +205,9 @@ def test_mc_and_rclone_use_versions_and_locks(server):
     shell(server, "echo two > cat.jpg; mc cp cat.jpg larder/photos/; mc cp cat.jpg larder/photos/dog.jpg")
     shell(server, "mc rm --force --recursive larder/photos; mc undo --force --recursive larder/photos")
     assert contents(server.client(), "photos") == {"cat.jpg": b"two\n", "dog.jpg": b"two\n"}
-    shell(server, f"rclone config create larder s3 provider=Minio endpoint={address} access_key_id={KEY} secret_access_key={SECRET}")
+    shell(
+        server,
+        f"rclone config create larder s3 provider=Minio endpoint={address} access_key_id={KEY} secret_access_key={SECRET}",
+    )
     assert sorted(shell(server, "rclone --s3-versions cat larder:photos --include 'cat*'").split()) == ["one", "two"]
     shell(server, "mc rb --force larder/photos")

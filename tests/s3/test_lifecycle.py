@@ -228,7 +228,10 @@ def test_terraform_finds_the_minimum_size_that_it_has_set(s3):
     ("action", "name"),
     [
         ("<DelMarkerExpiration><Days>1</Days></DelMarkerExpiration>", "DelMarkerExpiration"),
-        ("<Expiration><Days>1</Days><ExpiredObjectAllVersions>true</ExpiredObjectAllVersions></Expiration>", "AllVersions"),
+        (
+            "<Expiration><Days>1</Days><ExpiredObjectAllVersions>true</ExpiredObjectAllVersions></Expiration>",
+            "AllVersions",
+        ),
     ],
 )
 def test_the_refusal_of_a_rule_of_minio_names_its_element(server, s3, action, name):

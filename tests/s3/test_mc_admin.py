@@ -79,7 +79,17 @@ admin group info root team; admin group remove root team; admin group remove roo
 admin group add root team app; admin group info root team; cat app/box/a
 """
 # What differs from one run to the next, or depends on the server.
-KEPT_MEMBERS = ["status", "accessKey", "policyName", "userStatus", "policy", "key", "userMappings", "policyMappings", "quota"]
+KEPT_MEMBERS = [
+    "status",
+    "accessKey",
+    "policyName",
+    "userStatus",
+    "policy",
+    "key",
+    "userMappings",
+    "policyMappings",
+    "quota",
+]
 KEPT_MEMBERS += ["parentUser", "accountStatus", "impliedPolicy", "name", "description", "user"]
 KEPT_MEMBERS += ["groups", "members", "groupStatus", "groupPolicy", "groupMappings", "memberOf"]
 
@@ -130,7 +140,9 @@ def minio(home):
             process.kill()
 
 
-@pytest.mark.parametrize("steps", [STEPS, SERVICE_ACCOUNT_STEPS, GROUP_STEPS], ids=["users", "service-accounts", "groups"])
+@pytest.mark.parametrize(
+    "steps", [STEPS, SERVICE_ACCOUNT_STEPS, GROUP_STEPS], ids=["users", "service-accounts", "groups"]
+)
 def test_each_step_ends_as_it_does_with_minio(start_server, tmp_path, steps):
     with minio(tmp_path) as port:
         expected = transcript(tmp_path / "expected", port, steps)
@@ -168,11 +180,21 @@ def test_the_migration_of_the_manual_keeps_every_setting_of_a_bucket(start_serve
         mc ilm rule add --expire-days 7 root/versioned; mc quota set root/plain --size 1gi
         mc tag set root/suspended 'cost center=a%2Bb&url=http://a/b=c'
     """
-    blocks = re.findall(r"```sh\n\s*((?:mc alias|mc mirror|for bucket).*?)```", (ROOT / "docs/from-minio.md").read_text(), re.DOTALL)
+    blocks = re.findall(
+        r"```sh\n\s*((?:mc alias|mc mirror|for bucket).*?)```", (ROOT / "docs/from-minio.md").read_text(), re.DOTALL
+    )
     server = start_server(kind=RootKeyServer)
     with minio(tmp_path) as port:
-        guide = "".join(blocks).replace("localhost:9000", f"127.0.0.1:{port}").replace("localhost:9100", f"127.0.0.1:{server.s3_port}")
-        done = run(tmp_path, port, f"{setup}\nunset MC_HOST_larder; MINIO_ROOT_USER={KEY} MINIO_ROOT_PASSWORD={SECRET}\n{guide}")
+        guide = (
+            "".join(blocks)
+            .replace("localhost:9000", f"127.0.0.1:{port}")
+            .replace("localhost:9100", f"127.0.0.1:{server.s3_port}")
+        )
+        done = run(
+            tmp_path,
+            port,
+            f"{setup}\nunset MC_HOST_larder; MINIO_ROOT_USER={KEY} MINIO_ROOT_PASSWORD={SECRET}\n{guide}",
+        )
         assert done.returncode == 0, done.stderr
         assert bucket_settings(tmp_path, server.s3_port) == bucket_settings(tmp_path, port)
 
@@ -188,7 +210,9 @@ def bucket_settings(home, port):
 def test_a_list_of_users_can_have_several_fragments(start_server):
     server = start_server(kind=RootKeyServer)
     with server.connect() as client:
-        client.pipeline([("ACL", "SETUSER", f"user{number:099}", "s3-user", "s3-policy=readonly") for number in range(300)])
+        client.pipeline(
+            [("ACL", "SETUSER", f"user{number:099}", "s3-user", "s3-policy=readonly") for number in range(300)]
+        )
     assert len(run(server.home, server.s3_port, "mc admin user list root").stdout.splitlines()) == 300
 
 
@@ -206,7 +230,10 @@ def test_the_user_of_the_manual_works_on_every_node_and_after_a_failover(start_c
         assert [write(node, "uploads"), write(node, "other")] == [None, "AccessDenied"]
         assert error_of(s3_client(node.s3_port, "ann", "her-long-secret").put_object, Bucket="uploads", Key="a") is None
         reader = s3_client(node.s3_port, "thumbnails", "another-secret")
-        assert [error_of(call, Bucket="uploads", Key="a") for call in (reader.get_object, reader.put_object)] == [None, "AccessDenied"]
+        assert [error_of(call, Bucket="uploads", Key="a") for call in (reader.get_object, reader.put_object)] == [
+            None,
+            "AccessDenied",
+        ]
     leader = cluster.leader()
     leader.kill()
     first, second = (node for node in cluster.nodes if node is not leader)

@@ -66,7 +66,10 @@ def attack_over_s3(s3, box, bypasses):
     assert error_of(s3.delete_object, **version, **flag) == "AccessDenied"
     [error] = s3.delete_objects(Bucket=box, Delete={"Objects": [{"Key": "a", "VersionId": "null"}]}, **flag)["Errors"]
     assert error["Code"] == "AccessDenied"
-    assert error_of(s3.put_bucket_versioning, Bucket=box, VersioningConfiguration={"Status": "Suspended"}) == "InvalidBucketState"
+    assert (
+        error_of(s3.put_bucket_versioning, Bucket=box, VersioningConfiguration={"Status": "Suspended"})
+        == "InvalidBucketState"
+    )
     s3.put_object(Bucket=box, Key="a", Body=b"other")
     s3.copy_object(Bucket=box, Key="a", CopySource=f"{box}/a", MetadataDirective="REPLACE")
     s3.put_object(Bucket=box, Key="tar", Body=archive(), Metadata={"snowball-auto-extract": "true"})
@@ -89,7 +92,10 @@ def test_nothing_destroys_a_locked_version(server, root, owner, lock):
     assert "LOCKED" in str(server.call("BLOB", "FIELD", box, "a", "kept", "no"))
     attack_over_s3(owner, box, bypasses=True)
     attack_over_s3(root, box, bypasses=lock != "governance")
-    assert [send_form(server, f"/{box}", {"key": "a"}).status, send(server, "DELETE", f"/{box}/a?versionId=null").status] == [204, 403]
+    assert [
+        send_form(server, f"/{box}", {"key": "a"}).status,
+        send(server, "DELETE", f"/{box}/a?versionId=null").status,
+    ] == [204, 403]
     assert server.http().request("DELETE", f"/v1/blobs/{box}/a?version-id=null").status == 403
     refused = [
         ("BLOB", "DELVERSION", box, "a", "null"),
@@ -101,11 +107,18 @@ def test_nothing_destroys_a_locked_version(server, root, owner, lock):
         *([] if lock == "governance" else [("BLOB", "BYPASS", box, "a", "DELVERSION", "null")]),
     ]
     assert [command for command in refused if not isinstance(server.call(*command), Refused)] == []
-    for command in (("BLOB", "SET", box, "Versioning", "", "ObjectLock", ""), ("BLOB", "PUT", box, "a", "x"), ("FLUSHALL",)):
+    for command in (
+        ("BLOB", "SET", box, "Versioning", "", "ObjectLock", ""),
+        ("BLOB", "PUT", box, "a", "x"),
+        ("FLUSHALL",),
+    ):
         assert not isinstance(server.call(*command), Refused)
     rule = EXPIRE_ALL | {"NoncurrentVersionExpiration": {"NoncurrentDays": 1}}
     configure(server, box, "LIFECYCLE", {"Rules": [rule]})
-    wait_until(lambda: run_lifecycle(server, box) and len(history(server, box)) == 2, "only a marker and the locked version remain")
+    wait_until(
+        lambda: run_lifecycle(server, box) and len(history(server, box)) == 2,
+        "only a marker and the locked version remain",
+    )
     found = owner.get_object(Bucket=box, Key="a", VersionId="null")
     assert (found["Body"].read(), found["Metadata"]) == (BODY, {"kept": "yes"})
 
@@ -120,7 +133,9 @@ def test_a_retention_is_only_extended_unless_governance_is_bypassed(root, owner,
         for change in (retention(mode, FAR - DAY), retention(other), {"Retention": {}}):
             assert error_of(owner.put_object_retention, **bypass, **change) == "AccessDenied"
             assert error_of(root.put_object_retention, **version, **change) == "AccessDenied"
-        assert error_of(root.put_object_retention, **bypass, Retention={}) == (None if mode == "GOVERNANCE" else "AccessDenied")
+        assert error_of(root.put_object_retention, **bypass, Retention={}) == (
+            None if mode == "GOVERNANCE" else "AccessDenied"
+        )
     assert owner.get_object_retention(**version)["Retention"] == retention("COMPLIANCE")["Retention"]
 
 
@@ -129,7 +144,9 @@ def test_a_bypass_also_needs_the_permission_of_its_command(server, owner, box):
     stored = owner.put_object(Bucket=box, Key="a", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=last_day)
     request = {"Bucket": box, "Key": "a", "VersionId": stored["VersionId"], "BypassGovernanceRetention": True}
     eve = add_user(server, "eve", "~* +@all -blob|delversion -blob|retain")
-    assert [error_of(eve.delete_object, **request), error_of(eve.put_object_retention, **request, Retention={})] == ["AccessDenied"] * 2
+    assert [error_of(eve.delete_object, **request), error_of(eve.put_object_retention, **request, Retention={})] == [
+        "AccessDenied"
+    ] * 2
     with server.connect("eve", "pw") as connection:
         assert "NOPERM" in str(connection.call("BLOB", "BYPASS", box, "a", "RETAIN", "NONE"))
     assert error_of(add_user(server, "eve", "~* +@all").delete_object, **request) is None
@@ -148,7 +165,11 @@ def test_every_protocol_gets_the_default_retention_and_a_copy_no_other_lock(serv
     configuration = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 2}}}
     owner.put_object_lock_configuration(Bucket=box, ObjectLockConfiguration=configuration)
     assert json.loads(server.call("BLOB", "GETCONFIG", box, "OBJECTLOCK")) == configuration
-    upload = {"Bucket": box, "Key": "own", "UploadId": owner.create_multipart_upload(Bucket=box, Key="own", **lock)["UploadId"]}
+    upload = {
+        "Bucket": box,
+        "Key": "own",
+        "UploadId": owner.create_multipart_upload(Bucket=box, Key="own", **lock)["UploadId"],
+    }
     part = {"PartNumber": 1, "ETag": owner.upload_part(**upload, PartNumber=1, Body=b"x")["ETag"]}
     owner.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
     assert lock.items() <= owner.head_object(Bucket=box, Key="own").items()
@@ -157,7 +178,10 @@ def test_every_protocol_gets_the_default_retention_and_a_copy_no_other_lock(serv
     server.http().request("PUT", f"/v1/blobs/{box}/http", BODY)
     for key in ("copy", "resp", "http"):
         head = owner.head_object(Bucket=box, Key=key)
-        assert (head["ObjectLockMode"], (head["ObjectLockRetainUntilDate"] - head["LastModified"]).days) == ("GOVERNANCE", 2)
+        assert (head["ObjectLockMode"], (head["ObjectLockRetainUntilDate"] - head["LastModified"]).days) == (
+            "GOVERNANCE",
+            2,
+        )
         assert "ObjectLockLegalHoldStatus" not in head
 
 

@@ -217,7 +217,9 @@ def test_a_listing_has_the_metadata_that_the_requester_may_read(server, s3, box)
     server.call("BLOB", "FIELD", box, "all", "no name", "x")
     allowed = statement("Allow", "*", "ListBucket GetObject", f"{box} {box}/all {box}/untagged")
     configure(server, box, "POLICY", policy(allowed, statement("Deny", "*", "GetObjectTagging", f"{box}/untagged")))
-    listed = ElementTree.fromstring(send(server, "GET", f"/{box}?list-type=2&metadata=true").body).iterfind("{*}Contents")
+    listed = ElementTree.fromstring(send(server, "GET", f"/{box}?list-type=2&metadata=true").body).iterfind(
+        "{*}Contents"
+    )
     names = ("{*}Key", "*/{*}content-type", "*/{*}X-Amz-Meta-Owner-Id", "{*}UserTags")
     assert [[one.findtext(name) for name in names] for one in listed if "/" not in one.findtext("{*}Key")] == [
         ["all", "text/plain", "a<b", "t=1"],

@@ -199,9 +199,14 @@ def test_the_body_of_a_presigned_archive_sets_no_acl_and_no_tags(server, version
         with tarfile.open(fileobj=output, mode="w") as tar:
             tar.addfile(entry)
         headers = {"x-amz-meta-snowball-auto-extract": "true"}
-        return send(server, "PUT", presign(server, version, "PUT", "/box/tar", None, headers), output.getvalue(), headers)
+        return send(
+            server, "PUT", presign(server, version, "PUT", "/box/tar", None, headers), output.getvalue(), headers
+        )
 
-    assert [upload(records).status for records in ({"x-amz-acl": "public-read"}, {"X-Amz-Tagging": "a=b"})] == [403, 403]
+    assert [upload(records).status for records in ({"x-amz-acl": "public-read"}, {"X-Amz-Tagging": "a=b"})] == [
+        403,
+        403,
+    ]
     assert error_of(server.client().head_object, Bucket="box", Key="entry") == "404"
     assert upload({"Cache-Control": "no-cache"}).status == 200
     assert contents(server.client(), "box") == {"a": b"first", "entry": b""}

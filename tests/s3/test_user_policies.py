@@ -40,7 +40,10 @@ def user_with(server, *policies, rules=""):
     for one in policies:
         names.append(one if isinstance(one, str) else f"policy{next(numbers)}")
         assert isinstance(one, str) or server.call("USERPOLICY", "SET", names[-1], policy(one)) == b"OK"
-    assert server.call("ACL", "SETUSER", user, "on", "s3-user", *rules.split(), *(f"s3-policy={name}" for name in names)) == b"OK"
+    assert (
+        server.call("ACL", "SETUSER", user, "on", "s3-user", *rules.split(), *(f"s3-policy={name}" for name in names))
+        == b"OK"
+    )
     assert server.call("ACCESSKEY", "ADD", user, user, SECRET) == [user.encode(), SECRET.encode()]
     return user, server.client(user)
 
@@ -90,8 +93,14 @@ def test_a_deny_of_the_user_or_the_bucket_overrides_everything_else(server):
     s3.create_bucket(Bucket="guarded")
     configure(server, "guarded", "POLICY", policy(statement("Deny", user, "PutObject", "guarded/*")))
     assert abilities(s3, "guarded") == "get delete list create configure"
-    assert error_of(user_with(server, "readwrite")[1].put_bucket_policy, Bucket="guarded", Policy=policy(deny("*", "*"))) is None
-    assert error_of(user_with(server, allow("DeleteBucketPolicy", "*"))[1].delete_bucket_policy, Bucket="guarded") == DENIED
+    assert (
+        error_of(user_with(server, "readwrite")[1].put_bucket_policy, Bucket="guarded", Policy=policy(deny("*", "*")))
+        is None
+    )
+    assert (
+        error_of(user_with(server, allow("DeleteBucketPolicy", "*"))[1].delete_bucket_policy, Bucket="guarded")
+        == DENIED
+    )
     assert error_of(user_with(server, "readwrite")[1].delete_bucket_policy, Bucket="guarded") is None
 
 
@@ -133,7 +142,9 @@ def test_versions_locks_and_the_configuration_of_a_bucket(server):
     s3.put_bucket_policy(Bucket="vault", Policy=policy(allow("GetObject", "vault/public/*")))
     rule = {"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 9}}
     s3.put_bucket_lifecycle_configuration(Bucket="vault", LifecycleConfiguration={"Rules": [rule]})
-    locks = [{"ObjectLockMode": mode, "ObjectLockRetainUntilDate": "2099-01-01"} for mode in ("GOVERNANCE", "COMPLIANCE")]
+    locks = [
+        {"ObjectLockMode": mode, "ObjectLockRetainUntilDate": "2099-01-01"} for mode in ("GOVERNANCE", "COMPLIANCE")
+    ]
     governed, complying = (s3.put_object(**target, **lock)["VersionId"] for lock in locks)
     assert error_of(user_with(server, "readonly")[1].get_object, **target, VersionId=governed) is None
     target["BypassGovernanceRetention"] = True
@@ -166,7 +177,9 @@ def test_a_changed_policy_applies_at_once_and_after_a_crash(start_server):
     server.start()
     assert abilities(server.client(user)) == "get list"
     assert server.call("ACL", "GETUSER", user)[-2:] == [b"s3", b"s3-user s3-policy=app s3-policy=readonly"]
-    assert admin(server, "PUT", f"set-user-or-group-policy?policyName=writeonly&userOrGroup={user}&isGroup=false") == b""
+    assert (
+        admin(server, "PUT", f"set-user-or-group-policy?policyName=writeonly&userOrGroup={user}&isGroup=false") == b""
+    )
     assert admin(server, "DELETE", "remove-canned-policy?name=app") == b""
     assert (abilities(server.client(user)), server.call("USERPOLICY", "GET", "app")) == ("put", None)
 
@@ -182,7 +195,9 @@ def test_the_admin_api_needs_its_actions_and_leaves_other_users_alone(server):
         (["readwrite", everything_else, {"Effect": "Allow", "Action": "*", "Resource": "*"}], [False, False]),
     ]:
         key = user_with(server, *policies)[0]
-        replies = [admin(server, "GET", path, key=key) for path in ("list-canned-policies", f"user-info?accessKey={key}")]
+        replies = [
+            admin(server, "GET", path, key=key) for path in ("list-canned-policies", f"user-info?accessKey={key}")
+        ]
         assert [reply != DENIED for reply in replies] == expected, policies
     assert send(server, "GET", "/minio/admin/v3/list-canned-policies").status == 403
     server.call("ACL", "SETUSER", "app", "on", ">password", "s3-policy=readonly")
@@ -246,7 +261,11 @@ def test_head_bucket_needs_its_own_action_or_the_listing(server):
 def test_a_read_shows_a_lock_only_with_the_permission_for_it(server):
     root, target = server.client(), {"Bucket": "locked", "Key": "a"}
     root.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
-    lock = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": "2100-01-01", "ObjectLockLegalHoldStatus": "ON"}
+    lock = {
+        "ObjectLockMode": "GOVERNANCE",
+        "ObjectLockRetainUntilDate": "2100-01-01",
+        "ObjectLockLegalHoldStatus": "ON",
+    }
     root.put_object(**target, **lock)
     assert server.call("ACL", "LOG", "RESET") == b"OK"
     for s3, shown in (
@@ -263,7 +282,11 @@ def test_a_read_shows_a_lock_only_with_the_permission_for_it(server):
 
 def test_sizes_and_quotas_need_their_actions(server):
     reads = ("info", "datausageinfo", "get-bucket-quota?bucket=box")
-    for name, expected in (("readwrite", [False] * 3), ("diagnostics", [True, False, False]), ("consoleAdmin", [True] * 3)):
+    for name, expected in (
+        ("readwrite", [False] * 3),
+        ("diagnostics", [True, False, False]),
+        ("consoleAdmin", [True] * 3),
+    ):
         key = user_with(server, name)[0]
         assert [admin(server, "GET", path, key=key) != DENIED for path in reads] == expected
         assert (admin(server, "PUT", "set-bucket-quota?bucket=box", b"{}", key=key) != DENIED) == expected[-1]
@@ -350,7 +373,9 @@ def test_the_policy_of_a_key_only_narrows_its_user(server):
     s3 = server.client(key_with(server, "root key", allow("GetObject PutObject ListBucket", "box/*")))
     assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["box"]
     server.client().put_object(Bucket="other", Key="hidden")
-    assert [error_of(s3.copy_object, Bucket="box", Key="copy", CopySource=name) for name in ("box/a", "other/hidden")] == [None, DENIED]
+    assert [
+        error_of(s3.copy_object, Bucket="box", Key="copy", CopySource=name) for name in ("box/a", "other/hidden")
+    ] == [None, DENIED]
 
 
 def test_a_key_keeps_its_options_with_a_new_secret_and_after_a_crash(start_server):
@@ -364,10 +389,22 @@ def test_a_key_keeps_its_options_with_a_new_secret_and_after_a_crash(start_serve
     assert abilities(s3) == "list"
     assert server.call("ACCESSKEY", "GET", key)[2:5] == [b"name", b"lister", b"policy"]
     refused = "InvalidAccessKeyId"
-    for option, expected in (("STATUS off", refused), ("STATUS on", None), ("EXPIRES 1", refused), (f"EXPIRES {1 << 50}", None)):
+    for option, expected in (
+        ("STATUS off", refused),
+        ("STATUS on", None),
+        ("EXPIRES 1", refused),
+        (f"EXPIRES {1 << 50}", None),
+    ):
         server.call("ACCESSKEY", "ADD", user, key, "", "UPDATE", *option.split())
         assert error_of(s3.list_objects_v2, Bucket="box") == expected, option
-    for wrong in (["STATUS", "no"], ["EXPIRES", "soon"], ["POLICY", "{"], ["NAME", "a" * 257], ["COLOR", "red"], ["NAME"]):
+    for wrong in (
+        ["STATUS", "no"],
+        ["EXPIRES", "soon"],
+        ["POLICY", "{"],
+        ["NAME", "a" * 257],
+        ["COLOR", "red"],
+        ["NAME"],
+    ):
         assert isinstance(server.call("ACCESSKEY", "ADD", user, key, "", "UPDATE", *wrong), Refused), wrong
     for owner, name in ((user, "absent"), ("default", key)):
         assert "no access key" in str(server.call("ACCESSKEY", "ADD", owner, name, SECRET, "UPDATE"))
@@ -392,7 +429,10 @@ def test_a_user_manages_only_its_own_keys_and_not_with_a_limited_key(server):
     ]:
         key = key_with(server, owner)
         reply = send_signed(server, "DELETE", f"/minio/admin/v3/delete-service-account?accessKey={key}", key=signer)
-        assert (reply.status, server.call("ACCESSKEY", "GET", key) is None) == (expected, expected == 204), (signer, owner)
+        assert (reply.status, server.call("ACCESSKEY", "GET", key) is None) == (expected, expected == 204), (
+            signer,
+            owner,
+        )
     assert admin(server, "POST", f"update-service-account?accessKey={key_with(server, user)}", key=user) == DENIED
     assert admin(server, "DELETE", f"delete-service-account?accessKey={user}") == "XMinioInvalidIAMCredentials"
     server.call("ACL", "SETUSER", "issuer", "on", ">password", "+accesskey")
@@ -429,11 +469,19 @@ def test_the_policies_of_a_group_apply_to_its_members(start_server):
     assert [change([user], True, key=adder), change(None, True)] == [DENIED, "XMinioAdminGroupNotEmpty"]
     assert {change([user], group="a b"), change(user), change([1])} == {"XMinioAdminInvalidArgument"}
     server.call("USERPOLICY", "SET", "frozen", policy(deny("PutObject", "*")))
-    assert admin(server, "PUT", "set-user-or-group-policy?policyName=readonly%2Cfrozen&userOrGroup=team&isGroup=true") == b""
+    assert (
+        admin(server, "PUT", "set-user-or-group-policy?policyName=readonly%2Cfrozen&userOrGroup=team&isGroup=true")
+        == b""
+    )
     server.kill()
     server.start()
     assert abilities(server.client(user)) == "get"
-    assert admin(server, "GET", "group?group=team") == {"name": "team", "status": "enabled", "members": [user], "policy": "frozen,readonly"}
+    assert admin(server, "GET", "group?group=team") == {
+        "name": "team",
+        "status": "enabled",
+        "members": [user],
+        "policy": "frozen,readonly",
+    }
     assert admin(server, "PUT", "set-group-status?group=team&status=disabled") == b""
     assert abilities(server.client(user)) == "put"
     server.call("ACL", "DELUSER", "s3-group:team")

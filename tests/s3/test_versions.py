@@ -58,7 +58,9 @@ def test_every_way_to_write_makes_a_version_and_an_aborted_transaction_none(serv
     ids.append(s3.complete_multipart_upload(**upload, MultipartUpload=parts)["VersionId"])
     assert s3.complete_multipart_upload(**upload, MultipartUpload=parts)["VersionId"] == ids[-1]
     with server.connect() as connection:
-        aborted = connection.pipeline([("MULTI",), ("ATOMIC",), ("BLOB", "PUT", box, "a", "x"), ("BLOB", "GET", box, "b"), ("EXEC",)])
+        aborted = connection.pipeline(
+            [("MULTI",), ("ATOMIC",), ("BLOB", "PUT", box, "a", "x"), ("BLOB", "GET", box, "b"), ("EXEC",)]
+        )
     assert isinstance(aborted[-1], Refused)
     assert history(server, box) == ids[::-1]
     assert [read(s3, box, one) for one in ids] == [LARGE, b"resp", b"http", b"form", b"parts"]
@@ -81,13 +83,20 @@ def test_a_delete_marker_hides_an_object_until_it_is_destroyed(server, s3, box):
     marker = s3.delete_object(Bucket=box, Key="a")["VersionId"]
     for query, status in (("", 404), (f"?versionId={marker}", 405)):
         reply = send_signed(server, "GET", f"/{box}/a{query}")
-        assert (reply.status, reply.headers["x-amz-delete-marker"], reply.headers["x-amz-version-id"]) == (status, "true", marker)
+        assert (reply.status, reply.headers["x-amz-delete-marker"], reply.headers["x-amz-version-id"]) == (
+            status,
+            "true",
+            marker,
+        )
     assert (s3.list_objects_v2(Bucket=box)["KeyCount"], error_of(s3.delete_bucket, Bucket=box)) == (0, "BucketNotEmpty")
     assert (server.call("BLOB", "DEL", box, "a"), history(server, box)) == (0, [marker, first])
     assert s3.delete_object(Bucket=box, Key="a", VersionId=marker)["DeleteMarker"]
     assert read(s3, box) == b"one"
     assert error_of(s3.get_object, Bucket=box, Key="a", VersionId=marker) == "NoSuchVersion"
-    assert [server.http().request("DELETE", f"/v1/blobs/{box}/a?version-id={first}").status for _ in range(2)] == [204, 404]
+    assert [server.http().request("DELETE", f"/v1/blobs/{box}/a?version-id={first}").status for _ in range(2)] == [
+        204,
+        404,
+    ]
     assert error_of(s3.delete_bucket, Bucket=box) is None
 
 
@@ -96,10 +105,18 @@ def test_a_version_is_restored_by_a_copy_onto_its_name(server, s3, box):
     copied = s3.copy_object(Bucket=box, Key="a", CopySource={"Bucket": box, "Key": "a", "VersionId": first})
     s3.delete_object(Bucket=box, Key="a", VersionId=first)
     assert (copied["CopySourceVersionId"], read(s3, box)) == (first, LARGE)
-    assert server.http().request("PUT", f"/v1/blobs/{box}/a?version-id={second}", larder_copy_from=f"{box}/a").status == 204
-    assert (read(s3, box), server.http().request("GET", f"/v1/blobs/{box}/a?version-id={copied['VersionId']}").body) == (b"two", LARGE)
+    assert (
+        server.http().request("PUT", f"/v1/blobs/{box}/a?version-id={second}", larder_copy_from=f"{box}/a").status
+        == 204
+    )
+    assert (
+        read(s3, box),
+        server.http().request("GET", f"/v1/blobs/{box}/a?version-id={copied['VersionId']}").body,
+    ) == (b"two", LARGE)
     s3.delete_object_tagging(Bucket=box, Key="a", VersionId=second)
-    assert s3.get_object_tagging(Bucket=box, Key="a", VersionId=copied["VersionId"])["TagSet"] == [{"Key": "a", "Value": "1"}]
+    assert s3.get_object_tagging(Bucket=box, Key="a", VersionId=copied["VersionId"])["TagSet"] == [
+        {"Key": "a", "Value": "1"}
+    ]
 
 
 def test_versions_and_markers_are_listed_in_one_order(server, s3, box):
@@ -130,10 +147,18 @@ def test_rules_keep_the_newest_versions_also_across_steps(server, box):
     with server.connect() as connection:
         connection.pipeline([("BLOB", "PUT", box, key, "x") for key in ("a", "a\0", "kept") for _ in range(400)])
     before = {key: history(server, box, key) for key in ("a", "a\0", "kept")}
-    rule = {"Status": "Enabled", "Filter": {"Prefix": "a"}, "NoncurrentVersionExpiration": {"NewerNoncurrentVersions": 150}}
+    rule = {
+        "Status": "Enabled",
+        "Filter": {"Prefix": "a"},
+        "NoncurrentVersionExpiration": {"NewerNoncurrentVersions": 150},
+    }
     configure(server, box, "LIFECYCLE", {"Rules": [rule]})
     assert max(run_lifecycle(server, box)) <= 100
-    assert {key: history(server, box, key) for key in before} == {"a": before["a"][:151], "a\0": before["a\0"][:151], "kept": before["kept"]}
+    assert {key: history(server, box, key) for key in before} == {
+        "a": before["a"][:151],
+        "a\0": before["a\0"][:151],
+        "kept": before["kept"],
+    }
 
 
 @pytest.mark.long
@@ -150,7 +175,9 @@ def test_rules_add_a_marker_and_later_remove_the_versions_and_the_marker(start_s
     old = {"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}
     configure(server, "box", "LIFECYCLE", {"Rules": [old, markers]})
     wait_until(lambda: not history(server, "box") and not server.blob_files(), "everything has expired")
-    events = [(one["eventName"].split(":")[1], one["s3"]["object"].get("versionId")) for one in take_events(server, "events")]
+    events = [
+        (one["eventName"].split(":")[1], one["s3"]["object"].get("versionId")) for one in take_events(server, "events")
+    ]
     assert events == [("DeleteMarkerCreated", marker), ("Delete", None), ("Delete", marker)]
 
 
@@ -159,7 +186,11 @@ def test_events_name_their_version(server, s3, box):
     first, marker = put(s3, box, "x"), s3.delete_object(Bucket=box, Key="a")["VersionId"]
     s3.delete_object(Bucket=box, Key="a", VersionId=first)
     events = [(one["eventName"], one["s3"]["object"]["versionId"]) for one in take_events(server, box)]
-    assert events == [("ObjectCreated:Put", first), ("ObjectRemoved:DeleteMarkerCreated", marker), ("ObjectRemoved:Delete", first)]
+    assert events == [
+        ("ObjectCreated:Put", first),
+        ("ObjectRemoved:DeleteMarkerCreated", marker),
+        ("ObjectRemoved:Delete", first),
+    ]
 
 
 def test_all_versions_count_toward_a_quota_and_a_full_bucket_accepts_deletions(server, s3, box):
@@ -196,7 +227,10 @@ def test_a_user_without_delversion_cannot_destroy_history(server, s3, box):
     old = {"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}
     assert error_of(ann.delete_object, Bucket=box, Key="a") is None
     assert error_of(ann.delete_object, Bucket=box, Key="a", VersionId=first) == "AccessDenied"
-    assert error_of(ann.put_bucket_lifecycle_configuration, Bucket=box, LifecycleConfiguration={"Rules": [old]}) == "AccessDenied"
+    assert (
+        error_of(ann.put_bucket_lifecycle_configuration, Bucket=box, LifecycleConfiguration={"Rules": [old]})
+        == "AccessDenied"
+    )
     everything = policy(statement("Allow", "*", "*", f"{box}/*"))
     assert error_of(ann.put_bucket_policy, Bucket=box, Policy=everything) == "AccessDenied"
 
@@ -217,7 +251,10 @@ def test_without_versioning_no_command_about_versions_evades_a_rule(server):
     versions = statement("Allow", "*", "GetObjectVersion DeleteObjectVersion", "old/*")
     configure(server, "old", "POLICY", policy(versions))
     for rules, commands in (
-        ("~old/* +@all -blob|del -blob|list", ["DELVERSION old a null", "BYPASS old a DELVERSION null", "VERSIONS old a"]),
+        (
+            "~old/* +@all -blob|del -blob|list",
+            ["DELVERSION old a null", "BYPASS old a DELVERSION null", "VERSIONS old a"],
+        ),
         ("+@blob", ["DELVERSION old a null", "GET old a VERSION null"]),
     ):
         add_user(server, "eve", rules)
@@ -253,8 +290,13 @@ def test_settings_that_no_bucket_can_have_are_reported_as_off(s3, box):
 def test_versioning_waits_for_the_upgrade_of_a_cluster(start_cluster):
     [node] = start_forwarding_cluster(start_cluster, size=1).nodes
     node.call("BLOB", "CREATE", "box")
-    commands = [("BLOB", "SETCONFIG", "box", "VERSIONING", json.dumps(ENABLED)), ("BLOB", "CREATE", "vault", "OBJECTLOCK")]
-    commands.append(("BLOB", "SETCONFIG", "box", "POLICY", policy(statement("Allow", "*", "GetObjectRetention", "box/*"))))
+    commands = [
+        ("BLOB", "SETCONFIG", "box", "VERSIONING", json.dumps(ENABLED)),
+        ("BLOB", "CREATE", "vault", "OBJECTLOCK"),
+    ]
+    commands.append(
+        ("BLOB", "SETCONFIG", "box", "POLICY", policy(statement("Allow", "*", "GetObjectRetention", "box/*")))
+    )
     assert all("larder cluster upgrade" in str(node.call(*command)) for command in commands)
     upgrade(node)
     assert [node.call(*command) for command in commands] == [b"OK"] * 3

@@ -116,7 +116,9 @@ def test_an_endless_script_in_one_shard_delays_no_write_or_expiry_in_another(sta
     blocked, other = map(key_in, shards_of(node, 0))
     assert node.call("CONFIG", "SET", "busy-reply-threshold", 300) == b"OK"
     with node.connect() as slow:
-        slow.send(encode("SET", blocked, 1) + encode("EVAL", "while true do redis.call('GET', KEYS[1]) end", 1, blocked))
+        slow.send(
+            encode("SET", blocked, 1) + encode("EVAL", "while true do redis.call('GET', KEYS[1]) end", 1, blocked)
+        )
         eventually(lambda: "BUSY" in str(node.call("GET", blocked)), "the script runs")
         assert node.call("SET", other, 1, "PX", 50) == b"OK"
         eventually(lambda: node.info("stats")["expired_keys"] == "1", "the key is removed")

@@ -177,7 +177,9 @@ def test_every_kind_of_command_waits_for_a_locked_key_of_a_detached_database(sha
 def test_work_on_copies_cannot_take_the_name_of_an_empty_amqp_queue(sharded, name):
     with open_channel(sharded.leader(), str(DETACHED)) as channel, connect(sharded.leader(), DETACHED) as client:
         channel.queue_declare(name)
-        assert is_error(atomically(client, put(name), ("EVAL", "return 1", 0), ("SET", name, 1)), "CROSSSHARD", "queues")
+        assert is_error(
+            atomically(client, put(name), ("EVAL", "return 1", 0), ("SET", name, 1)), "CROSSSHARD", "queues"
+        )
         assert client.call("EXISTS", name) == 0
 
 

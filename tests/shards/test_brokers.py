@@ -102,7 +102,9 @@ def test_a_detach_closes_only_its_connections_and_the_new_shard_recovers_them(sh
         moved.queue_declare("leased", durable=True)
         moved.queue_declare("own", exclusive=True)
         moved.queue_declare("transient")
-        moved.queue_declare("late", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+        moved.queue_declare(
+            "late", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+        )
         moved.basic_publish("", "leased", b"unacknowledged")
         moved.basic_publish("", "own", b"lost with its queue")
         moved.basic_publish("", "late", b"expired", pika.BasicProperties(expiration="2500"))
@@ -119,7 +121,12 @@ def test_a_detach_closes_only_its_connections_and_the_new_shard_recovers_them(sh
         delivery, _, body = take(channel, "leased")
         assert (delivery.redelivered, body) == (True, b"unacknowledged")
         assert [death["count"] for death in take(channel, "dead")[1].headers["x-death"]] == [1]
-    assert sorted(queue["name"] for queue in api(node, "GET", f"queues/{db}").json()) == ["dead", "late", "leased", "transient"]
+    assert sorted(queue["name"] for queue in api(node, "GET", f"queues/{db}").json()) == [
+        "dead",
+        "late",
+        "leased",
+        "transient",
+    ]
 
 
 def test_the_management_api_covers_all_shards(sharded):
@@ -127,7 +134,10 @@ def test_the_management_api_covers_all_shards(sharded):
     for vhost in ["shop", MAIN]:
         assert api(node, "PUT", f"queues/{vhost}/listed", {"durable": True}).status in (201, 204)
         assert api(node, "DELETE", f"queues/{vhost}/listed/contents").status == 204
-        assert api(node, "POST", f"bindings/{vhost}/e/amq.direct/q/listed", {"routing_key": "k"}).headers["Location"] == "k"
+        assert (
+            api(node, "POST", f"bindings/{vhost}/e/amq.direct/q/listed", {"routing_key": "k"}).headers["Location"]
+            == "k"
+        )
         message = {"properties": {}, "routing_key": "k", "payload": "hello", "payload_encoding": "string"}
         assert api(node, "POST", f"exchanges/{vhost}/amq.direct/publish", message).json() == {"routed": True}
     page = api(node, "GET", "queues?name=listed&sort=vhost&page=1").json()
@@ -137,7 +147,10 @@ def test_the_management_api_covers_all_shards(sharded):
     exported = api(node, "GET", "definitions").json()
     assert sorted(queue["vhost"] for queue in exported["queues"] if queue["name"] == "listed") == [str(MAIN), "shop"]
     with contextlib.closing(Http(leader_of(sharded, SHOP).admin_port)) as admin:
-        assert f'queue_jobs{{queue="{SHOP}:amq.vhost:shop:listed"}} 1.0\n' in admin.request("GET", "/metrics").body.decode()
+        assert (
+            f'queue_jobs{{queue="{SHOP}:amq.vhost:shop:listed"}} 1.0\n'
+            in admin.request("GET", "/metrics").body.decode()
+        )
     wanted = {"count": 5, "ackmode": "ack_requeue_false", "encoding": "auto"}
     assert [got["payload"] for got in api(node, "POST", "queues/shop/listed/get", wanted).json()] == ["hello"]
     with open_channel(node, "shop") as channel:
@@ -258,13 +271,18 @@ def test_gearman_follows_database_0_until_it_is_spread(sharded):
     with contextlib.closing(gearman.Gearman(sharded.follower().gearman_port)) as early:
         handle = early.submit(gearman.SUBMIT_JOB_BG, "resize", "", "early")
         assert "gearman clients" in str(sharded.leader().call("CLUSTER", "SPREAD", 0, "FORCE"))
-        client, halves = sharded.leader().connect(), [{"first-slot": 0, "last-slot": 8191}, {"first-slot": 8192, "last-slot": 16383}]
+        client, halves = (
+            sharded.leader().connect(),
+            [{"first-slot": 0, "last-slot": 8191}, {"first-slot": 8192, "last-slot": 16383}],
+        )
         queue, target = (key_in(half, "older") for half in halves)
         older = client.call("ADDJOB", queue, "body", 0, "ATTEMPTS", 1, "DEADTO", target)
         detach(sharded, 0)
         assert early.file.read(1) == b""
     with contextlib.ExitStack() as stack:
-        worker, *clients = (stack.enter_context(contextlib.closing(gearman.Gearman(node.gearman_port))) for node in sharded.nodes)
+        worker, *clients = (
+            stack.enter_context(contextlib.closing(gearman.Gearman(node.gearman_port))) for node in sharded.nodes
+        )
         worker.send(gearman.CAN_DO, "resize")
         assert worker.request(gearman.GRAB_JOB) == (gearman.JOB_ASSIGN, handle, b"resize", b"early")
         worker.send(gearman.WORK_COMPLETE, handle, "")
@@ -285,7 +303,9 @@ def test_gearman_follows_database_0_until_it_is_spread(sharded):
     client = sharded.follower().connect()
     assert client.call("GETJOB", "FROM", queue)[0][1] == older
     assert client.call("NACK", older) == 1
-    wait_until(lambda: "it is in another shard" in str(client.call("SHOW", older)), "the job stays dead, with the reason")
+    wait_until(
+        lambda: "it is in another shard" in str(client.call("SHOW", older)), "the job stays dead, with the reason"
+    )
 
 
 @pytest.mark.long
@@ -320,7 +340,9 @@ def test_a_split_is_canceled_if_amqp_has_begun_to_use_the_database(sharded):
         pass
     assert api(leader, "PUT", f"queues/{db}/late", {"durable": True}).status == 201
     down.start()
-    wait_until(lambda: f"'{db}' has declarations" in str(groups(sharded.leader())), "the split is canceled", ignore=TRANSIENT)
+    wait_until(
+        lambda: f"'{db}' has declarations" in str(groups(sharded.leader())), "the split is canceled", ignore=TRANSIENT
+    )
     assert api(leader, "DELETE", f"queues/{db}/late").status == 204
     wait_for_shards(sharded, db, 2)
 
@@ -352,7 +374,9 @@ def test_a_node_without_a_replica_forwards_and_other_shards_outlive_one(start_cl
             assert wait_until(lambda node=node: count(node), "the other shard serves", ignore=AMQPConnectionError) == 6
         if vhost == "/":
             node = cluster.running()[0]
-            wait_until(lambda node=node: f"(database {SHOP}) has no leader" in api(node, "GET", "queues").body.decode(), "503")
+            wait_until(
+                lambda node=node: f"(database {SHOP}) has no leader" in api(node, "GET", "queues").body.decode(), "503"
+            )
             assert api(node, "GET", "queues/%2f").status == 200
             with pytest.raises(AMQPConnectionError, match="has no leader"), open_channel(node, "shop"):
                 pass

@@ -340,7 +340,9 @@ def test_a_detach_loses_no_job_of_sidekiq(sharded):
     detach_under_load(sharded, 15, [Sidekiq], lambda: None)
 
 
-@pytest.mark.parametrize("kinds", [[CeleryOnRedis, Rq], [Sidekiq], [BullMq]], ids=["Celery and RQ", "Sidekiq", "BullMQ"])
+@pytest.mark.parametrize(
+    "kinds", [[CeleryOnRedis, Rq], [Sidekiq], [BullMq]], ids=["Celery and RQ", "Sidekiq", "BullMQ"]
+)
 def test_libraries_run_in_a_spread_database(start_cluster, kinds):
     if Sidekiq in kinds and not shutil.which("sidekiq"):
         pytest.skip("ruby-sidekiq is not installed")

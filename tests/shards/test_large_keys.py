@@ -225,10 +225,13 @@ def test_the_time_of_a_script_is_not_before_a_write_that_it_sees(sharded, paddin
     large, other, undeclared, _ = fresh_keys(sharded, f"elapsed{padding}")
     now = "local time = redis.call('TIME') local now = time[1] * 1000000 + time[2] "
     stamp = now + "redis.call('HSET', KEYS[1], 'at', string.format('%d', now))"
-    elapsed = now + """
+    elapsed = (
+        now
+        + """
         redis.call('HSET', KEYS[1], 'at', string.format('%d', now))
         local name = redis.call('HGET', KEYS[1], 'next')
         return {now, now - (redis.call('HGET', name or '', 'at') or 0), redis.call('INCR', KEYS[2])}"""
+    )
     replies = []
 
     def work(index):

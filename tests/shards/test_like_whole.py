@@ -74,7 +74,10 @@ def test_a_full_cache_keeps_its_newest_keys(sharded, client):
 
 @pytest.mark.long
 def test_a_cache_makes_room_for_keys_of_another_shard_that_cannot_be_evicted(sharded, client):
-    with configured(sharded, {"maxmemory-policy": "volatile-lru", "maxmemory": "14mb"}), sharded.leader().connect() as other:
+    with (
+        configured(sharded, {"maxmemory-policy": "volatile-lru", "maxmemory": "14mb"}),
+        sharded.leader().connect() as other,
+    ):
         assert other.call("SELECT", WHOLE) == b"OK"
         fill(other, [f"kept:{number}" for number in range(5000)])
         fill(client, [f"key:{number}" for number in range(8000)], "EX", 3600)
@@ -186,6 +189,8 @@ def test_client_unblock_reaches_a_client_of_any_node(sharded, client):
         with node.connect() as blocked:
             number = blocked.call("CLIENT", "ID")
             blocked.send(encode("BLPOP", "empty", 0))
-            wait_until(lambda n=number: client.call("CLIENT", "UNBLOCK", n, "ERROR") == 1, "it is unblocked", timeout=20)
+            wait_until(
+                lambda n=number: client.call("CLIENT", "UNBLOCK", n, "ERROR") == 1, "it is unblocked", timeout=20
+            )
             assert str(blocked.read()).startswith("UNBLOCKED")
             assert client.call("CLIENT", "UNBLOCK", number) == 0

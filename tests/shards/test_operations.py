@@ -161,7 +161,9 @@ def test_a_forwarded_client_is_not_redirected_to_the_node_that_it_dialed(sharded
 @pytest.mark.skipif(not shutil.which("redis-benchmark"), reason="redis-tools is not installed")
 def test_the_tools_of_redis_find_the_slots(sharded):
     def run(*command, text=""):
-        ran = subprocess.run(list(map(str, command)), input=text, capture_output=True, text=True, timeout=120, check=False)
+        ran = subprocess.run(
+            list(map(str, command)), input=text, capture_output=True, text=True, timeout=120, check=False
+        )
         assert ran.returncode == 0, ran
         return ran.stdout + ran.stderr
 
@@ -332,7 +334,9 @@ def test_the_console_draws_shards_on_nodes_and_counts_databases(sharded):
             cells = grid.get_by_role("row", name=f"Shard {shard['shard']} ").locator(".place")
             expect(cells).to_have_text([roles.get(member, "") for member in sorted(node.members())])
         cli(node, "detach", 9, "--try")
-        expect(page.get_by_role("list", name="Changes of shards")).to_contain_text("Trial to detach database 9: 0 commands")
+        expect(page.get_by_role("list", name="Changes of shards")).to_contain_text(
+            "Trial to detach database 9: 0 commands"
+        )
         cli(node, "detach", 9, "--cancel")
         console.show(page, "keys")
         expect(page.get_by_role("option", name="Database 0")).to_contain_text("200")
@@ -347,7 +351,9 @@ def test_a_shard_without_a_leader_is_named(sharded):
     for node in victims:
         node.pause()
     try:
-        wait_until(lambda: survivor.info("keyspace").get("db3", "").endswith(f",missing_shards={number}"), "INFO names it")
+        wait_until(
+            lambda: survivor.info("keyspace").get("db3", "").endswith(f",missing_shards={number}"), "INFO names it"
+        )
         assert metrics(survivor)[f'larder_shard_leader{{shard="{number}"}}'] == 0
         assert f"Shard {number} has no leader" in cli(survivor, "shards")
         slots = survivor.call("CLUSTER", "SLOTS")

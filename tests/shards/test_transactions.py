@@ -189,7 +189,9 @@ def test_each_element_goes_to_one_of_many_blocked_clients(sharded):
     waiters = [Background(node.call, "BRPOP", *keys, 0) for node in sharded.nodes * 4]
     for node in sharded.nodes:
         wait_for_info(node, "blocked_clients", 4)
-    eventually(lambda: sum(int(node.info("clients")["total_blocking_keys"]) for node in sharded.nodes) == 4, "they wait")
+    eventually(
+        lambda: sum(int(node.info("clients")["total_blocking_keys"]) for node in sharded.nodes) == 4, "they wait"
+    )
     for number in range(12):
         sharded.nodes[0].call("LPUSH", keys[number % 4], number)
     assert sorted(int(waiter.result()[1]) for waiter in waiters) == list(range(12))
@@ -198,7 +200,11 @@ def test_each_element_goes_to_one_of_many_blocked_clients(sharded):
 def test_a_setting_applies_to_the_next_command_in_any_shard(sharded):
     key, node = keys_by_leader(sharded)[0]
     for count in (1, 2, 3):
-        commands = [("DEL", key), ("CONFIG", "SET", "stream-node-max-entries", count), *[("XADD", key, "*", "f", "v")] * 4]
+        commands = [
+            ("DEL", key),
+            ("CONFIG", "SET", "stream-node-max-entries", count),
+            *[("XADD", key, "*", "f", "v")] * 4,
+        ]
         with node.connect() as client:
             assert client.pipeline([*commands, ("XTRIM", key, "MAXLEN", "~", 0, "LIMIT", count)])[-1] == count
 
@@ -241,7 +247,9 @@ def test_the_trial_predicts_the_limits_and_a_refusal_changes_nothing(start_clust
 def holding_locks(node, *commands):
     """Prepares a transaction, whose first shard then runs a script until the block ends."""
     with node.connect() as client:
-        client.send(b"".join(encode(*words) for words in [("MULTI",), ("EVAL", "while true do end", 0), *commands, ("EXEC",)]))
+        client.send(
+            b"".join(encode(*words) for words in [("MULTI",), ("EVAL", "while true do end", 0), *commands, ("EXEC",)])
+        )
         yield
         eventually(lambda: node.call("SCRIPT", "KILL") == b"OK", "the script is slow enough to be killed")
         for _ in range(len(commands) + 3):

@@ -16,6 +16,7 @@ use crate::context::footprint::Footprint;
 use crate::context::observer::Origin;
 use crate::context::session::Session;
 use crate::context::spec::Spec;
+use crate::context::state::Locking;
 use crate::runner::locking::{busy, has_yielded, partitions};
 
 use crate::runner::reserve::{self, LARGE_BYTES};
@@ -89,11 +90,11 @@ pub fn run_hashed(
         return refused(session, &error, out, scratch);
     }
     let ids = match partitions(engine.keyspace, spec, &args, &hashed.cursor()) {
-        Some(_) if scratch.resumed.as_ref().is_some_and(|state| state.locks_all) => engine.keyspace.ids().collect(),
-        Some(ids) => ids,
-        None if spec.scope == Scope::Script => {
-            locks(engine, session, spec, &args, scratch.resumed.get_or_insert_default())
+        Some(_) if scratch.resumed.as_ref().is_some_and(|state| state.locking == Locking::All) => {
+            engine.keyspace.ids().collect()
         }
+        Some(ids) => ids,
+        None if spec.scope == Scope::Script => locks(engine, session, spec, &args, scratch),
         // The receipt of a message needs a partition.
         None if session.receipts.is_some() && spec.flags.has(Flags::PUBSUB) => SmallVec::from_slice(&[PartitionId(0)]),
         None => SmallVec::new(),
@@ -187,6 +188,10 @@ fn run_locked(runner: &mut Runner<'_>, resolved: Resolved, is_unlocked: bool, so
         failed => {
             let error = failed.err().unwrap_or(NO_MEMORY);
             call.reply.rewind(start);
+            if call.ensure_no_conflict().is_err() {
+                call.state().locking = Locking::All;
+                return runner.retry();
+            }
             call.track_damage(&error);
             if call.has_strayed() || call.awaits_repair(|| true) {
                 return runner.retry();

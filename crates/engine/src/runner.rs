@@ -9,6 +9,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `locking.rs`, `further_keys.rs` | which partitions to lock; keys that are known only under the locks |
+//! | `late_locks.rs` | the partitions that a script locks while it runs |
 //! | `admission.rs`, `script_slots.rs` | whether this shard may run a command, or a command of a script |
 //! | `across.rs` | commands whose keys are in several slots |
 //! | `nested.rs` | runs one command inside another one's transaction |
@@ -27,6 +28,7 @@ pub mod bucket_events;
 mod catching;
 mod declared;
 pub mod further_keys;
+pub(crate) mod late_locks;
 pub mod loadable;
 pub(crate) mod locking;
 pub mod nested;

@@ -1,6 +1,6 @@
 """The Celery application. As a program, it is the worker, which appends the argument of each task to a file.
 
-    python -m tests.applications.day.celery_app BROKER_URL CA_FILE RECORD_FILE
+python -m tests.applications.day.celery_app BROKER_URL CA_FILE RECORD_FILE
 """
 
 import ssl

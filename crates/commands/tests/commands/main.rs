@@ -7,6 +7,7 @@ mod debugged;
 mod harness;
 mod hustdb;
 mod large;
+mod late_locks;
 mod many_files;
 mod moved_queues;
 mod nested;

@@ -114,6 +114,13 @@ fn rules_of(call: &Call<'_>) -> Rules {
     kept.unwrap_or_else(|| call.session.user.rules())
 }
 
+/// Whether [`permit_step`] would succeed. Logs nothing.
+#[inline]
+pub(crate) fn allows_step(call: &Call<'_>, resolved: Resolved, args: &Args<'_>) -> bool {
+    let Rules::Limited(user) = rules_of(call) else { return true };
+    check(&user, resolved, args, db_of(call.session)).is_ok()
+}
+
 /// As [`permit_again`], for a step of the running transaction or script.
 #[inline]
 pub(crate) fn permit_step(call: &Call<'_>, resolved: Resolved, args: &Args<'_>, context: Context) -> Result<(), Error> {

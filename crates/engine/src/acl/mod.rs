@@ -38,7 +38,9 @@ pub use crate::context::users::{Account, DeniedCounts, Users, users_generation};
 pub use crate::formats::vhosts::{TOPOLOGY_KEY, VHOST_PREFIX, pattern_in_vhost, split_vhost};
 pub use catalog::submit;
 pub use check::{ANY_BLOB_NAME, Denied, check};
-pub(crate) use gate::{Context, is_permitted, log_failed_login, log_in_by_config_set, permit_again, permit_step};
+pub(crate) use gate::{
+    Context, allows_step, is_permitted, log_failed_login, log_in_by_config_set, permit_again, permit_step,
+};
 pub use gate::{
     check_login, has_reserved_slot, may_read_any_key, may_run, may_run_with_other_keys, note_policy_denial, permit,
     permit_inner, permit_keys, refusal_of,

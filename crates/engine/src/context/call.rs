@@ -5,7 +5,7 @@ use crate::context::host::{Host, Unblock};
 use crate::context::observer::Observer;
 use crate::context::session::Session;
 use crate::context::slices::Begun;
-use crate::context::state::CommandState;
+use crate::context::state::{CommandState, Locking};
 use crate::context::table::Table;
 use crate::context::waiter::Waiter;
 use crate::script_cache::debugging::Debugging;
@@ -173,7 +173,7 @@ impl<'c> Call<'c> {
 
     /// Stops a command that has changed nothing. It runs again with all partitions locked.
     pub fn retry_with_all_locks(&mut self) -> Error {
-        self.state().locks_all = true;
+        self.state().locking = Locking::All;
         Error::Spilled
     }
 

@@ -61,6 +61,11 @@ pub trait Observer {
         false
     }
 
+    /// Whether it may learn of commands that are undone and then run again.
+    fn allows_second_attempt(&self) -> bool {
+        false
+    }
+
     /// Gets each command that is about to run on copies. Returns its outcome if it has run in another way.
     fn relay(&self, _call: &mut Call<'_>, _resolved: Resolved) -> Option<Result<Flow, Error>> {
         None

@@ -13,13 +13,24 @@ use std::any::Any;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Which partitions a command locks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Locking {
+    /// Those that its row and its arguments name.
+    #[default]
+    Named,
+    /// Those of a script's declared keys, and others when it uses them.
+    Late,
+    /// All, because a key that its arguments do not name may be in use.
+    All,
+}
+
 /// The state of one command, or of one EXEC.
 #[derive(Default)]
 pub struct CommandState {
     /// It reads spilled values under its locks, because they spill again before it has them all.
     pub reads_in_place: bool,
-    /// It locks all partitions, because a key that its arguments do not name was in use.
-    pub(crate) locks_all: bool,
+    pub(crate) locking: Locking,
     /// Its cold keys, or the spilled values that the commands of an EXEC need, were read once already.
     pub(crate) is_fetched: bool,
     /// How often it has stopped for pages.

@@ -13,6 +13,7 @@ use crate::context::call::Flow;
 use crate::context::elements::{self, Elements};
 use crate::context::engine::{Engine, Ran, Scratch};
 use crate::context::session::Session;
+use crate::context::state::Locking;
 use crate::context::table::Resolved;
 use crate::context::transaction::{Transaction, selected_by};
 use crate::run::{Moment, allowed, refused};
@@ -127,7 +128,7 @@ fn exec(
         return refused(session, &error, out, scratch);
     }
     budget::expect_work(transaction.queued_bytes(), 8);
-    let locks_all = scratch.resumed.as_ref().is_some_and(|state| state.locks_all);
+    let locks_all = scratch.resumed.as_ref().is_some_and(|state| state.locking == Locking::All);
     let mut ids = if locks_all { engine.keyspace.ids().collect() } else { locks(engine.keyspace, &transaction) };
     if ids.is_empty() && session.receipts.is_some() {
         // It may publish, and the receipt of that needs a partition.
@@ -176,7 +177,7 @@ fn exec_locked<'e>(runner: &mut Runner<'e>, transaction: &'e Transaction) -> Ran
         }
     }
     if !lock_all_further_keys(transaction, &mut call.tx) {
-        call.state().locks_all = true;
+        call.state().locking = Locking::All;
         return runner.retry();
     }
     let (start, selected) = (call.reply.mark(), call.session.db);

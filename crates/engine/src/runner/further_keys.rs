@@ -1,7 +1,7 @@
 //! Keys that a command touches although its arguments do not name them, such as the queues that receive a bucket's events.
 //!
 //! They are known only once the named keys are locked. If one of their partitions is in use, waiting for it could deadlock,
-//! so the command or EXEC starts again with all partitions. Scripts lock all of them beforehand.
+//! so the command or EXEC starts again with all partitions. A script locks all of them before such a command.
 
 use crate::context::table::Resolved;
 use keyspace::Tx;
@@ -15,9 +15,7 @@ fn further_keys(tx: &mut Tx<'_>, resolved: Resolved, args: &Args<'_>) -> Vec<Vec
 /// Locks the partition of a key if it is free. A slow script may hold it, and only a command that is beginning can give up
 /// waiting for that.
 pub fn lock_if_free(tx: &mut Tx<'_>, key: &[u8]) -> bool {
-    let id = tx.keyspace().partition_of(key);
-    let is_free = || tx.keyspace().try_lock(id).is_some();
-    tx.has_locked(key) || (is_free() && tx.lock_partition_also(id))
+    tx.lock_partition_if_free(tx.keyspace().partition_of(key))
 }
 
 /// Locks the further keys of a command. Returns false if one is in use.

@@ -44,7 +44,13 @@ pub(crate) fn partitions(
     }
 }
 
-fn partitions_of_keys(keyspace: &Keyspace, keys: &Keys, args: &Args<'_>, hashed: &KeyCursor<'_>) -> PartitionIds {
+/// The partitions of the keys that a command names.
+pub(crate) fn partitions_of_keys(
+    keyspace: &Keyspace,
+    keys: &Keys,
+    args: &Args<'_>,
+    hashed: &KeyCursor<'_>,
+) -> PartitionIds {
     // A bit for each partition sorts them, and removes duplicates.
     let mut words = [0u64; PARTITION_COUNT_MAX as usize / 64];
     keys.each_name(args, |key| {

@@ -30,6 +30,11 @@ pub enum Located {
 }
 
 impl Located {
+    /// Whether it is known, and an undone attempt leaves no trace. A function can change the variables of its library.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        matches!(self, Located::Script { script: Some(_), .. })
+    }
+
     /// Whether it is known to use only its declared keys.
     pub(crate) fn uses_only_declared_keys(&self) -> bool {
         match self {

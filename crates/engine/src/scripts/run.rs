@@ -4,24 +4,25 @@
 //! take locks ─► read spilled values of its keys ─► script ─► redis.call: look up, check, run ─► … ─► reply
 //! ```
 //!
-//! A script's commands run in one transaction (`runner/nested.rs`), so all their changes are one batch. All locks are taken
-//! before the script begins: the partitions of its declared keys if its code can reach no others (`declared_keys.rs`), and
-//! otherwise all partitions. See docs/adr/0012-scripts-and-their-locks.md.
+//! A script's commands run in one transaction (`runner/nested.rs`), so all their changes are one batch. A script begins with
+//! the partitions of its declared keys. If its code can reach others (`declared_keys.rs`), it locks these as it needs them
+//! (`runner/late_locks.rs`), or else begins with all partitions. See docs/adr/0012-scripts-and-their-locks.md.
 //!
 //! Each thread has its own Lua states, so a script runs on the thread of its connection. Deliberately not here: the
 //! script cache (`cache.rs`).
 
 use crate::acl::{self, Context};
 use crate::context::call::{Call, Flow};
-use crate::context::engine::Engine;
+use crate::context::engine::{Engine, Scratch};
 use crate::context::host::Host;
 use crate::context::observer::Origin;
 use crate::context::resolve::resolve;
 use crate::context::session::Session;
 use crate::context::spec::Spec;
-use crate::context::state::CommandState;
+use crate::context::state::Locking;
 use crate::context::table::{Resolved, Table};
-use crate::runner::locking::PartitionIds;
+use crate::runner::late_locks::allows_late_locks;
+use crate::runner::locking::{PartitionIds, partitions_of_keys};
 use crate::runner::nested::is_remembered;
 use crate::script_cache::located::Located;
 use crate::script_cache::locks::Locks;
@@ -33,12 +34,12 @@ use crate::types::mode::Mode;
 use base::PartitionId;
 use base::number::parse_i64;
 use journal::Position;
-use keyspace::{Keyspace, Shortage};
+use keyspace::index::hashed::HashedKeys;
+use keyspace::{Keyspace, Needs, Shortage};
 use script::{
     Called, Declared, Digest, Engine as Lua, Failure, Header, Kind, Options, Outcome, Run, ScriptFlags, ScriptHost,
     Stop, Target, sha1_hex,
 };
-use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::hash::BuildHasher;
@@ -137,8 +138,9 @@ pub(crate) fn locks(
     session: &Session,
     spec: &Spec,
     args: &Args<'_>,
-    state: &mut CommandState,
+    scratch: &mut Scratch,
 ) -> PartitionIds {
+    let state = scratch.resumed.get_or_insert_default();
     state.located = if is_of_function(spec) {
         Some(locate_function(engine, args.at(1)))
     } else {
@@ -153,17 +155,24 @@ pub(crate) fn locks(
             Some(script.map_or_else(Located::Invalid, |script| Located::Script { sha, script: Some(script) }));
     }
     let keyspace = engine.keyspace;
+    let mut ids = partitions_of_keys(keyspace, &spec.keys, args, &HashedKeys::default().cursor());
     if !state.located.as_ref().is_some_and(Located::uses_only_declared_keys) {
-        return keyspace.ids().collect();
+        // Its first lock keeps the leader, the role and the databases as they are.
+        let locks_late = state.locking != Locking::All
+            && !ids.is_empty()
+            && state.located.as_ref().is_some_and(Located::is_repeatable)
+            && session.needs(Flags::READONLY) == Needs::Leader
+            && session.debugs.is_none()
+            && scratch.may_yield
+            && allows_late_locks(keyspace)
+            && engine.observer.allows_second_attempt();
+        state.locking = if locks_late { Locking::Late } else { Locking::All };
+        return if locks_late { ids } else { keyspace.ids().collect() };
     }
-    let mut ids = SmallVec::new();
-    spec.keys.each_name(args, |key| ids.push(keyspace.partition_of(key)));
     if ids.is_empty() && session.receipts.is_some() {
         // It may publish, and the receipt of that needs a partition.
         ids.push(PartitionId(0));
     }
-    ids.sort_unstable();
-    ids.dedup();
     ids
 }
 
@@ -446,7 +455,8 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
     call.session.db = db;
     call.tx.set_db(db);
     call.set_script(None);
-    let outcome = call.abort_cause().map_or_else(|| judge(call, ended, (kind, has_written), reply), Err);
+    let cause = call.ensure_no_conflict().err().or_else(|| call.abort_cause());
+    let outcome = cause.map_or_else(|| judge(call, ended, (kind, has_written), reply), Err);
     let outcome = outcome.and_then(|()| {
         if !is_complete {
             return Err(crate::types::error::EXHAUSTED);
@@ -566,12 +576,17 @@ pub(crate) fn resolve_within(
 impl ScriptHost for Within<'_, '_> {
     fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Vec<u8>) -> Called {
         let ready = self.resolve(&args).and_then(|resolved| {
-            acl::permit_step(self.call, resolved, &args, Context::Script)?;
+            if !acl::allows_step(self.call, resolved, &args) {
+                // The refusal is logged, so the script must not run again.
+                self.call.lock_remaining()?;
+                acl::permit_step(self.call, resolved, &args, Context::Script)?;
+            }
             self.ensure_locked(resolved, &args)?;
             Ok(resolved)
         });
         let resolved = match ready {
             Ok(resolved) => resolved,
+            Err(_) if self.call.ensure_no_conflict().is_err() => return Called::Aborted,
             Err(error) => {
                 self.call.observer.refused(&args, error.reply());
                 Reply::new(reply, protocol).error(error.reply());
@@ -601,12 +616,18 @@ impl ScriptHost for Within<'_, '_> {
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {
-        self.call.host.log_of_script(level, &String::from_utf8_lossy(text));
+        // After a conflict, the script stops at its next command or at its end.
+        if self.call.lock_remaining().is_ok() {
+            self.call.host.log_of_script(level, &String::from_utf8_lossy(text));
+        }
     }
 
     fn tick(&mut self) -> Option<Stop> {
         if self.call.observer.discards_script() {
             return Some(Stop::Killed);
+        }
+        if self.call.lock_remaining().is_err() {
+            return Some(Stop::Aborted);
         }
         if self.running.is_none() {
             self.running = Some(self.call.host.scripts().watch(self.about()));
@@ -659,10 +680,13 @@ impl Within<'_, '_> {
         }
     }
 
-    /// Refuses a command whose partitions are not locked. A script gets here only through a function that another script
-    /// has left in a table of the sandbox.
-    fn ensure_locked(&self, Resolved { row, spec }: Resolved, args: &Args<'_>) -> Result<(), Error> {
-        let tx = &self.call.tx;
+    /// Locks the partitions of a command, if the script locks late. Otherwise, refuses a command whose partitions are not locked. A
+    /// script can call one only through a function that another script has left in a table of the sandbox.
+    fn ensure_locked(&mut self, resolved: Resolved, args: &Args<'_>) -> Result<(), Error> {
+        if self.call.locks_late() {
+            return self.call.lock_late(resolved, args);
+        }
+        let (tx, Resolved { row, spec }) = (&self.call.tx, resolved);
         if tx.has_locked_all() || spec.scope == Scope::Nothing {
             return Ok(());
         }

@@ -8,10 +8,12 @@
 
 use super::parts::Part;
 use super::{FoundKey, Lookups, Tx};
+use crate::partition::Partition;
 use crate::record::fetch::Spilled;
 use crate::shard::Keyspace;
 use base::{PartitionId, Version};
 use journal::Position;
+use parking_lot::MutexGuard;
 
 /// The state of a key: absent, or its physical database and the version that last changed it.
 ///
@@ -92,7 +94,17 @@ impl<'a> Tx<'a> {
 
     /// Whether the partition of `key` is locked.
     pub fn has_locked(&self, key: &[u8]) -> bool {
-        self.position_of(self.keyspace.partition_of(key)).is_ok()
+        self.has_partition(self.keyspace.partition_of(key))
+    }
+
+    /// Whether a partition is locked.
+    pub fn has_partition(&self, id: PartitionId) -> bool {
+        self.position_of(id).is_ok()
+    }
+
+    /// Whether the listener wants the same events as when the transaction began.
+    pub fn has_current_interests(&self) -> bool {
+        self.interests == self.keyspace.interests()
     }
 
     /// Locks one more partition. Returns false if waiting could deadlock, or if the partition is closed. The command
@@ -100,6 +112,16 @@ impl<'a> Tx<'a> {
     pub fn lock_partition_also(&mut self, id: PartitionId) -> bool {
         let Err(index) = self.position_of(id) else { return true };
         let guard = if index == self.parts.len() { Some(self.keyspace.lock(id)) } else { self.keyspace.try_lock(id) };
+        self.add_part(index, guard)
+    }
+
+    /// As [`Tx::lock_partition_also`], but never waits.
+    pub fn lock_partition_if_free(&mut self, id: PartitionId) -> bool {
+        let Err(index) = self.position_of(id) else { return true };
+        self.add_part(index, self.keyspace.try_lock(id))
+    }
+
+    fn add_part(&mut self, index: usize, guard: Option<MutexGuard<'a, Partition>>) -> bool {
         let Some(guard) = guard.filter(|guard| !guard.is_closed) else { return false };
         self.interests = self.keyspace.refresh_interests(self.interests);
         self.parts.insert(index, Part::new(guard));

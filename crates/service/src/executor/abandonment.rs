@@ -68,6 +68,10 @@ impl Observer for WaitObserver<'_> {
         self.inner.holds_back()
     }
 
+    fn allows_second_attempt(&self) -> bool {
+        self.inner.allows_second_attempt()
+    }
+
     fn begins(&self) {
         self.inner.begins();
     }

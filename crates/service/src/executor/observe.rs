@@ -94,6 +94,10 @@ impl Observer for NestedObserver<'_> {
         self.admission.is_revoked(self.server, self.client)
     }
 
+    fn allows_second_attempt(&self) -> bool {
+        !self.server.clients.monitors().any()
+    }
+
     fn begins(&self) {
         self.timer.set(self.server.statistics.timer());
     }

@@ -543,7 +543,10 @@ impl Executor {
                 Ran::Done { flow: Flow::Begun(begun), .. } => {
                     self.finish_slices(begun, start, moment, transport).await?
                 }
-                Ran::Retry(Retry::LockAll, _) => None,
+                Ran::Retry(Retry::LockAll, _) => {
+                    *moment = self.moment();
+                    None
+                }
                 Ran::Retry(Retry::Yielded, _) if self.connection.admission.is_revoked(&self.server, &self.client) => {
                     if self.connection.admission.ends_with_kill && self.client.was_aborted() {
                         return Err(End::Killed);
