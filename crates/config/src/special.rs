@@ -222,9 +222,8 @@ pub fn notify_events(text: &str, _current: &str) -> Result<String, String> {
     let is_requested = |class: &char| text.contains(*class);
     let is_all = text.contains('A') || ALL.chars().all(|class| text.contains(class));
     let classes: String = if is_all { "A".to_owned() } else { ALL.chars().filter(is_requested).collect() };
-    let rest = REST.chars().filter(is_requested).filter(|class| !(is_all && *class == 'n'));
-    // As in Redis, `n` (new key) is written only if `A` is not.
-    Ok(classes.chars().chain(rest).collect())
+    // Redis does not show `n` (new key) beside `A`, although `A` does not include it. Here the result is what takes effect.
+    Ok(classes.chars().chain(REST.chars().filter(is_requested)).collect())
 }
 
 /// Three OOM score adjustments between -2000 and 2000.
@@ -337,6 +336,7 @@ mod tests {
         assert_eq!(notify_events("KEA", ""), Ok("AKE".to_owned()));
         assert_eq!(notify_events("g$lshzxetdK", ""), Ok("AK".to_owned()));
         assert_eq!(notify_events("gn", ""), Ok("gn".to_owned()));
+        assert_eq!(notify_events("EAn", ""), Ok("AnE".to_owned()));
         assert!(notify_events("q", "").is_err());
     }
 
