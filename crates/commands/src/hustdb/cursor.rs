@@ -18,7 +18,7 @@ use values::hasher::hash_bytes;
 use values::sorted_set::SortedSet;
 use values::table::CURSOR_BITS;
 
-/// The argument that begins a listing in [`Order::Names`]. An empty one begins it in [`Order::Scores`].
+/// The argument that begins a listing in the order of names. An empty one begins it in the order of scores.
 pub const FIRST_BY_NAME: &[u8] = b"*";
 
 /// The order in which a listing has the members of a sorted set.
