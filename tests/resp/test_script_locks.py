@@ -57,7 +57,7 @@ def test_a_function_that_writes_and_then_uses_an_undeclared_key_never_fails(star
 
 def test_scripts_that_lock_undeclared_keys_late_are_atomic_and_act_once(start_server):
     server = start_server(env={"TOKIO_WORKER_THREADS": "4"})
-    accounts, rounds = [f"account:{number}" for number in range(4)], 1000
+    accounts, rounds = [f"account:{number}" for number in range(4)], 200
     transfer = """
     redis.call('RPUSH', KEYS[1], 'x')
     redis.call('PUBLISH', 'transfers', 'x')
@@ -67,21 +67,30 @@ def test_scripts_that_lock_undeclared_keys_late_are_atomic_and_act_once(start_se
     """
     total = "local sum = 0 for _, key in ipairs(ARGV) do sum = sum + (redis.call('GET', key) or 0) end return sum"
 
-    def run_scripts(number: int) -> None:
-        dice = random.Random(number)
+    dice, done, script_count = random.Random(1), [f"done:{number}" for number in range(SCRIPT_CLIENTS)], 0
+
+    def run_scripts(own: str) -> None:
+        reads = [["EVAL", total, 1, own, *accounts], ["MGET", *accounts]]
+        commands = [
+            one for _ in range(rounds) for one in (["EVAL", transfer, 1, own, *dice.sample(accounts, 2)], *reads)
+        ]
         with server.connect() as client:
-            for _ in range(rounds):
-                assert client.call("EVAL", transfer, 1, f"done:{number}", *dice.sample(accounts, 2)) is None
-                assert client.call("EVAL", total, 1, f"done:{number}", *accounts) == 0
-                assert sum(int(value or 0) for value in client.call("MGET", *accounts)) == 0
+            replies = client.pipeline(commands)
+        assert (replies[::3], replies[1::3]) == ([None] * rounds, [0] * rounds)
+        assert all(sum(int(value or 0) for value in values) == 0 for values in replies[2::3])
+
+    def second_attempt_count() -> int:
+        calls = server.info("commandstats").get("cmdstat_rpush", "calls=0").split(",")[0]
+        return int(calls.removeprefix("calls=")) - script_count
 
     with server.connect() as subscriber:
         subscriber.call("SUBSCRIBE", "transfers")
-        run_threads(*(lambda number=number: run_scripts(number) for number in range(SCRIPT_CLIENTS)))
-        server.call("PUBLISH", "transfers", "end")
-        messages = list(iter(lambda: subscriber.read()[2], b"end"))
-    assert len(messages) == SCRIPT_CLIENTS * rounds
-    assert [server.call("LLEN", f"done:{number}") for number in range(SCRIPT_CLIENTS)] == [rounds] * SCRIPT_CLIENTS
+        while second_attempt_count() < 20:
+            run_threads(*(lambda own=own: run_scripts(own) for own in done))
+            script_count += SCRIPT_CLIENTS * rounds
+            server.call("PUBLISH", "transfers", "end")
+            assert len(list(iter(lambda: subscriber.read()[2], b"end"))) == SCRIPT_CLIENTS * rounds
+    assert sum(server.call("LLEN", own) for own in done) == script_count
 
 
 def test_a_script_with_only_declared_keys_leaves_other_partitions_free(start_server):
