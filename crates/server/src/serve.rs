@@ -125,8 +125,14 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
     }
     crate::allocator::limit_free_memory(env::cgroup::memory_bytes_max());
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    if let count @ 1.. = settings.number(const { SettingId::of("io-threads") }) {
-        builder.worker_threads(count as usize);
+    let worker_count = settings.number(const { SettingId::of("io-threads") }) as usize;
+    if 0 < worker_count {
+        builder.worker_threads(worker_count);
+    }
+    // A single worker wakes no other when it yields, so all its replies can wait for the other ready connections.
+    let is_single = || std::thread::available_parallelism().is_ok_and(|count| count.get() == 1);
+    if !(worker_count == 1 || worker_count == 0 && is_single()) {
+        builder.on_thread_unpark(node::gate::worker_has_woken);
     }
     let threads = builder
         .enable_all()
@@ -134,7 +140,6 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
         // Idle threads take turns, so periodic work keeps as many alive as it has jobs in this time.
         .thread_keep_alive(std::time::Duration::from_millis(600))
         .on_thread_park(crate::allocator::release_if_requested)
-        .on_thread_unpark(node::gate::worker_has_woken)
         .on_thread_start(|| env::take_slices(env::Slices::Short))
         .build();
     let runtime = match threads {

@@ -4,7 +4,7 @@
 //! mode `always` they must be synced. Error replies and reads wait, too, because they also reveal earlier writes.
 //!
 //! Before a connection waits, it yields once, so that every other ready connection runs its commands first. Then one of
-//! them writes the journal's buffer for all. A worker's first reply after a sleep does not yield
+//! them writes the journal's buffer for all. If there are several workers, the first reply of one after a sleep does not yield
 //! (`docs/adr/0003-one-write-for-all-ready-connections.md`).
 
 use crate::node::Node;
