@@ -2,7 +2,21 @@
 # docs/containers.md explains.
 #
 #   kubectl apply --filename packaging/kubernetes.yaml
-
+#
+# Generated from the Helm chart. After a change to that, run:
+#
+#   packaging/helm/print-manifest > packaging/kubernetes.yaml
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: larder
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: larder
+---
 # Gives each pod a DNS name.
 apiVersion: v1
 kind: Service
@@ -33,16 +47,6 @@ spec:
     - { name: management, port: 15672, targetPort: management }
     - { name: s3, port: 9000, targetPort: s3 }
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: larder
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: larder
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -62,7 +66,7 @@ spec:
       labels:
         app.kubernetes.io/name: larder
     spec:
-      # Otherwise the Service `larder` sets variables such as LARDER_PORT.
+      # Otherwise a Service named `larder` sets variables such as LARDER_PORT.
       enableServiceLinks: false
       automountServiceAccountToken: false
       # A node that stops transfers the leadership, drains its connections and writes a checkpoint.
@@ -82,10 +86,36 @@ spec:
                 labelSelector:
                   matchLabels:
                     app.kubernetes.io/name: larder
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: larder
       containers:
         - name: larder
           image: registry.example.com/larder:0.5.0
-          # Names the bucket for backups and the archive, and their schedule. Without it, there are no backups.
+          command:
+            - sh
+            - -c
+            - |
+              # A removed member cannot open its directory again. Set that aside, so that the node joins as a new member.
+              # A pod that was ready before stays out: its removal is the first step of scaling down.
+              set -eu
+              was_ready=/run/larder/was-ready
+              if [ -e "$LARDER_DATA_DIR/REMOVED" ] && [ ! -e $was_ready ]; then
+                  aside=$LARDER_DATA_DIR-removed-$(date --utc +%Y%m%dT%H%M%SZ)
+                  mv --no-target-directory "$LARDER_DATA_DIR" "$aside"
+                  echo "this member was removed; its data is now in $aside, which you can delete once it has joined again" >&2
+              fi
+              if [ ! -e $was_ready ]; then
+                  until curl --silent --fail --noproxy '*' --output /dev/null http://127.0.0.1:9121/health/ready; do
+                      sleep 1
+                  done && touch $was_ready &
+              fi
+              exec larder
+          # Variables for backups and the archive, such as the credentials of their bucket.
           envFrom:
             - secretRef: { name: larder-backup, optional: true }
           env:
@@ -93,30 +123,40 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            # From version 1.35 on, Kubernetes copies this label from the machine. Without it, the value is empty.
+            - name: ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            - name: LARDER_AMQP_HTTP_PORT
+              value: "15672"
+            - name: LARDER_AMQP_PORT
+              value: "5672"
             - name: LARDER_CLUSTER_PEERS
-              value: "larder-0.larder-peers.$(NAMESPACE).svc:7379,\
-                larder-1.larder-peers.$(NAMESPACE).svc:7379,\
-                larder-2.larder-peers.$(NAMESPACE).svc:7379"
+              value: "larder-0.larder-peers.$(NAMESPACE).svc:7379,larder-1.larder-peers.$(NAMESPACE).svc:7379,larder-2.larder-peers.$(NAMESPACE).svc:7379"
             - name: LARDER_CLUSTER_SECRET_FILE
-              value: /etc/larder/secrets/cluster-secret
-            - name: LARDER_REQUIREPASS_FILE
-              value: /etc/larder/secrets/password
-            - { name: LARDER_AMQP_PORT, value: "5672" }
-            - { name: LARDER_AMQP_HTTP_PORT, value: "15672" }
-            - { name: LARDER_S3_PORT, value: "9000" }
-            # The root of a new volume belongs to root and may contain lost+found.
+              value: "/etc/larder/secrets/cluster-secret"
+            - name: LARDER_CLUSTER_ZONE
+              value: "$(ZONE)"
             - name: LARDER_DATA_DIR
-              value: /data/larder
-            # Values beyond this spill to disk. Keep it well below the memory limit.
+              value: "/data/larder"
+            - name: LARDER_HTTP_PORT
+              value: "8080"
             - name: LARDER_MAXMEMORY
-              value: 1gb
+              value: "1gb"
+            - name: LARDER_PORT
+              value: "6379"
+            - name: LARDER_REQUIREPASS_FILE
+              value: "/etc/larder/secrets/password"
+            - name: LARDER_S3_PORT
+              value: "9000"
           ports:
             - { name: resp, containerPort: 6379 }
-            - { name: cluster, containerPort: 7379 }
             - { name: http, containerPort: 8080 }
             - { name: amqp, containerPort: 5672 }
             - { name: management, containerPort: 15672 }
             - { name: s3, containerPort: 9000 }
+            - { name: cluster, containerPort: 7379 }
             - { name: admin, containerPort: 9121 }
           # Succeeds while the node loads its data or waits for its peers, so no startup probe is needed.
           livenessProbe:
@@ -131,8 +171,11 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 3
           resources:
-            requests: { cpu: 500m, memory: 2Gi }
-            limits: { memory: 2Gi }
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+              memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -141,11 +184,15 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: secrets, mountPath: /etc/larder/secrets, readOnly: true }
+            - { name: run, mountPath: /run/larder }
       volumes:
         - name: secrets
           secret:
             secretName: larder
             defaultMode: 0440
+        # Outlives a restart of the container, but not the pod.
+        - name: run
+          emptyDir: {}
   volumeClaimTemplates:
     - metadata:
         name: data

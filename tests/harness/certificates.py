@@ -50,10 +50,11 @@ class Authority:
         )
 
     def sign(
-        self, name: str, valid: tuple[str, str] = VALID, addresses: Iterable[str] = ()
+        self, name: str, valid: tuple[str, str] = VALID, addresses: Iterable[str] = (), hosts: Iterable[str] = ()
     ) -> tuple[pathlib.Path, pathlib.Path]:
-        """Issues a client and server certificate for localhost and `addresses`. Returns its path and that of its key."""
+        """Issues a client and server certificate for localhost, `addresses` and `hosts`. Returns its path and its key's."""
         names = "IP:127.0.0.1,DNS:localhost" + "".join(f",IP:{address}" for address in addresses)
+        names += "".join(f",DNS:{host}" for host in hosts)
         key, request, certificate = (self.home / f"{name}.{ending}" for ending in ("key", "csr", "crt"))
         openssl(
             *("req", "-new", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-subj", f"/CN={name}"),

@@ -44,7 +44,7 @@ class Image:
 
 @dataclass
 class Container:
-    """One container. `mounts` maps its paths to those of the machine; only `writable` can be written."""
+    """One container. `mounts` maps its paths to those of the machine; only `writable` and `scratch` can be written."""
 
     name: str
     image: Image
@@ -52,6 +52,9 @@ class Container:
     mounts: dict[str, Path]
     writable: str
     args: list[str] = field(default_factory=list)
+    # Replaces the entrypoint of the image.
+    command: list[str] = field(default_factory=list)
+    scratch: str = ""
     address: str = ""
     process: subprocess.Popen[bytes] | None = None
 
@@ -102,7 +105,8 @@ class Engine:
                 target.mkdir(exist_ok=True)
             else:
                 target.touch()
-            commands.append(["mount", "--bind", "-o", "rw" if inside == container.writable else "ro", outside, target])
+            mode = "rw" if inside in (container.writable, container.scratch) else "ro"
+            commands.append(["mount", "--bind", "-o", mode, outside, target])
         return " && ".join(shlex.join(map(str, command)) for command in commands)
 
     def _publish_names(self) -> None:
@@ -119,7 +123,8 @@ class Engine:
         self.containers[container.name], container.address = container, self.network.add(self._started)
         mount = self._prepare_root(container)
         self._publish_names()
-        run = shlex.join(container.as_user(self._root(container), container.image.entrypoint + container.args))
+        command = (container.command or container.image.entrypoint) + container.args
+        run = shlex.join(container.as_user(self._root(container), command))
         unshare = ["unshare", "--mount", "--pid", "--fork", "sh", "-c", f"{mount} && exec {run}"]
         with open(self.home / f"{container.name}.log", "ab") as log:
             container.process = subprocess.Popen(
@@ -140,6 +145,11 @@ class Engine:
         """Sends SIGTERM or SIGKILL to a container and removes its address. Returns the exit status."""
         assert container.process, f"{container.name} is not running"
         os.kill(container.pid, signal.SIGKILL if kill else signal.SIGTERM)
+        return self.wait(container)
+
+    def wait(self, container: Container) -> int:
+        """Waits until a container has exited, and removes its address. Returns the exit status."""
+        assert container.process, f"{container.name} is not running"
         status = container.process.wait(WAIT_SECONDS)
         self.network.remove(int(container.address.rpartition(".")[2]))
         container.process, container.address = None, ""
@@ -157,5 +167,5 @@ class Engine:
 
 
 def expand(text: str, variables: dict[str, str]) -> str:
-    """Replaces `$(NAME)`, as Kubernetes does in `env` and `args`."""
+    """Replaces `$(NAME)`, as Kubernetes does in `env`, `command` and `args`."""
     return re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], text)

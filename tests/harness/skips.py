@@ -67,6 +67,12 @@ NOT_RUN = (
         ("operations/test_book.py::*",),
         applies=not shutil.which("micromamba"),
     ),
+    NotRun(
+        "Helm, which is installed only with micromamba",
+        "helm",
+        ("operations/test_chart.py::*", "operations/test_containers.py::test_the_chart_*"),
+        applies=not shutil.which("micromamba"),
+    ),
     NotRun("a kernel with btrfs", "kernel lacks btrfs", ("crash/test_copy_on_write.py::*",)),
     NotRun(
         "root on a machine with loop devices and FUSE",

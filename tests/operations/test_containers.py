@@ -1,8 +1,13 @@
-"""The image, the Compose file and the Kubernetes manifest. No container engine runs them (tests/harness/containers.py)."""
+"""The image, the Compose file, and the pods of the manifest and the chart.
+
+No container engine runs them (tests/harness/containers.py).
+"""
 
 import contextlib
 import os
 import re
+import shutil
+import ssl
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,26 +15,20 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.harness import ROOT, Connection, Http, wait_until
+from tests.harness import ROOT, Authority, Connection, Http, wait_until
 from tests.harness.broker import basic
-from tests.harness.containers import Container, Engine, Image, can_switch_user, expand
+from tests.harness.containers import Container, Engine, Image, can_switch_user
+from tests.harness.kubernetes import NAMESPACE, Manifest, Secrets, directory, needs_helm, plain_manifest, render
 from tests.harness.s3_server import KEY, SECRET, s3_client
 from tests.harness.waiting import WAIT_SECONDS
 
 SECRETS = {"cluster-secret": "5ec2e7" * 8, "password": "open sesame"}
-NAMESPACE = "shop"
 IMAGE = Image()
 # What `Engine.exec` raises before the container has its first process.
 NOT_STARTED = (subprocess.CalledProcessError, ValueError)
 COMPOSE = yaml.safe_load((ROOT / "packaging/compose.yaml").read_text())
-OBJECTS = {
-    (one["kind"], one["metadata"]["name"]): one["spec"]
-    for one in yaml.safe_load_all((ROOT / "packaging/kubernetes.yaml").read_text())
-}
-STATEFUL_SET = OBJECTS["StatefulSet", "larder"]
-POD = STATEFUL_SET["template"]["spec"]
-(POD_CONTAINER,) = POD["containers"]
-POD_PORTS = {port["name"]: port["containerPort"] for port in POD_CONTAINER["ports"]}
+MANIFEST = plain_manifest()
+POD_PORTS = MANIFEST.ports
 
 
 @contextlib.contextmanager
@@ -42,13 +41,6 @@ def start_engine(home: Path) -> Iterator[Engine]:
             yield engine
     finally:
         os.umask(umask)
-
-
-def directory(path: Path, uid: int, gid: int, mode: int) -> Path:
-    path.mkdir()
-    os.chown(path, uid, gid)
-    path.chmod(mode)
-    return path
 
 
 def docker_volume(path: Path) -> Path:
@@ -65,31 +57,13 @@ def compose_container(home: Path, name: str) -> Container:
     return Container(name, IMAGE, service["environment"], mounts | {target: docker_volume(home / volume)}, target)
 
 
-def pod(home: Path, ordinal: int, claim: str = "first", backup: dict[str, str] | None = None) -> Container:
-    """A pod of the StatefulSet with a new volume. `backup` is the Secret `larder-backup`, if it exists."""
-    assert not {"command", "args"} & set(POD_CONTAINER), "not emulated"
-    assert POD_CONTAINER["envFrom"] == [{"secretRef": {"name": "larder-backup", "optional": True}}]
-    assert not {"runAsUser", "runAsGroup"} & {*POD["securityContext"], *POD_CONTAINER["securityContext"]}
-    env = dict(backup or {})
-    for variable in POD_CONTAINER["env"]:
-        if "value" in variable:
-            env[variable["name"]] = expand(variable["value"], env)
-        else:
-            assert variable["valueFrom"] == {"fieldRef": {"fieldPath": "metadata.namespace"}}
-            env[variable["name"]] = NAMESPACE
-
-    group = POD["securityContext"]["fsGroup"]
-    data = directory(home / f"data-{ordinal}-{claim}", 0, group, 0o2775)
-    directory(data / "lost+found", 0, group, 0o2770)
-    (volume,) = POD["volumes"]
-    secrets = directory(home / f"secrets-{ordinal}-{claim}", 0, group, 0o2755)
-    for name, value in SECRETS.items():
-        (secrets / name).write_text(value)
-        (secrets / name).chmod(volume["secret"]["defaultMode"])
-    paths = {mount["name"]: mount["mountPath"] for mount in POD_CONTAINER["volumeMounts"]}
-    data_path = paths[STATEFUL_SET["volumeClaimTemplates"][0]["metadata"]["name"]]
-    name = f"larder-{ordinal}.{STATEFUL_SET['serviceName']}.{NAMESPACE}.svc"
-    return Container(name, IMAGE, env, {data_path: data, paths[volume["name"]]: secrets}, data_path)
+def start_pods(engine: Engine, manifest: Manifest, secrets: Secrets) -> list[Container]:
+    """Starts all pods, each in a zone of its own."""
+    ordinals = range(manifest.stateful_set["replicas"])
+    pods = [manifest.pod(engine.home, ordinal, secrets, zone=f"zone-{ordinal}") for ordinal in ordinals]
+    for pod in pods:
+        engine.start(pod)
+    return pods
 
 
 def start_vault(engine: Engine, home: Path) -> tuple[Container, dict[str, str]]:
@@ -118,13 +92,18 @@ def serves_amqp_and_s3(container: Container) -> bool:
 
 def probe(container: Container, kind: str) -> int:
     """Sends the probe from outside the pod, as the kubelet does. Returns the status."""
-    request = POD_CONTAINER[kind]["httpGet"]
+    request = MANIFEST.container[kind]["httpGet"]
     with contextlib.closing(Http(POD_PORTS[request["port"]], host=container.address)) as client:
         return client.request("GET", request["path"]).status
 
 
 def wait_for_probe(container: Container, kind: str, status: int) -> None:
     wait_until(lambda: probe(container, kind) == status, f"{kind} of {container.name} is {status}", ignore=OSError)
+
+
+def wait_until_ready(pods: list[Container]) -> None:
+    for pod in pods:
+        wait_for_probe(pod, "readinessProbe", 200)
 
 
 def wait_for_reply(container: Container, port: int, reply: bytes, *command: object) -> None:
@@ -160,21 +139,51 @@ def wait_for_members(engine: Engine, containers: list[Container]) -> None:
     wait_until(lambda: all(map(sees_all, containers)), "all containers are voting members", ignore=NOT_STARTED)
 
 
+def remove_member(engine: Engine, asked: Container, removed: Container) -> None:
+    status = engine.exec(asked, "larder", "cluster", "status").stdout
+    (member,) = re.findall(rf"(?m)^(\d+) .* {re.escape(removed.name)}:", status)
+    wait_until(lambda: engine.exec(asked, "larder", "cluster", "remove", member).returncode == 0, "it is removed")
+
+
+def files_of(path: Path) -> dict[Path, bytes]:
+    return {file.relative_to(path): file.read_bytes() for file in path.rglob("*") if file.is_file()}
+
+
 def test_the_manifest_is_consistent():
-    labels = STATEFUL_SET["template"]["metadata"]["labels"]
-    peers, clients = OBJECTS["Service", STATEFUL_SET["serviceName"]], OBJECTS["Service", "larder"]
-    budget = OBJECTS["PodDisruptionBudget", "larder"]
+    stateful_set, pod = MANIFEST.stateful_set, MANIFEST.pod_spec
+    labels = stateful_set["template"]["metadata"]["labels"]
+    peers, clients = MANIFEST.objects["Service", stateful_set["serviceName"]], MANIFEST.objects["Service", "larder"]
+    budget = MANIFEST.objects["PodDisruptionBudget", "larder"]
     assert peers["selector"] == clients["selector"] == labels
-    assert budget["selector"] == STATEFUL_SET["selector"] == {"matchLabels": labels}
-    assert STATEFUL_SET["replicas"] - budget["maxUnavailable"] > STATEFUL_SET["replicas"] / 2
+    assert budget["selector"] == stateful_set["selector"] == {"matchLabels": labels}
+    assert stateful_set["replicas"] - budget["maxUnavailable"] > stateful_set["replicas"] / 2
     assert (peers["clusterIP"], peers["publishNotReadyAddresses"]) == ("None", True)
     assert "publishNotReadyAddresses" not in clients
-    assert STATEFUL_SET["podManagementPolicy"] == "Parallel"
-    assert POD["enableServiceLinks"] is False
+    assert stateful_set["podManagementPolicy"] == "Parallel"
+    assert pod["enableServiceLinks"] is False
     assert all(POD_PORTS[port["targetPort"]] == port["port"] for port in peers["ports"] + clients["ports"])
     assert set(POD_PORTS.values()) == IMAGE.ports | {POD_PORTS[name] for name in ("amqp", "management", "s3")}
-    assert POD["securityContext"]["fsGroup"] == IMAGE.gid and IMAGE.uid != 0
+    assert pod["securityContext"]["fsGroup"] == IMAGE.gid and IMAGE.uid != 0
     assert f"--uid {IMAGE.uid} " in IMAGE.instructions["RUN"] and f"--gid {IMAGE.gid} " in IMAGE.instructions["RUN"]
+
+
+def test_existing_installations_can_apply_the_manifest():
+    """Kubernetes refuses to change these fields. The values are those of the first manifest."""
+    mutable = {"replicas", "template", "updateStrategy", "minReadySeconds"}
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}
+    assert {name: value for name, value in MANIFEST.stateful_set.items() if name not in mutable} == {
+        "serviceName": "larder-peers",
+        "podManagementPolicy": "Parallel",
+        "selector": {"matchLabels": {"app.kubernetes.io/name": "larder"}},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+    }
+    kinds = ("Service", "PodDisruptionBudget", "StatefulSet")
+    assert set(MANIFEST.objects) == {("Service", "larder-peers"), *((kind, "larder") for kind in kinds)}
+    # The pods must also find their data and their peers.
+    env = MANIFEST.environment({})
+    assert {"name": "data", "mountPath": "/data"} in MANIFEST.container["volumeMounts"]
+    assert env["LARDER_DATA_DIR"] == "/data/larder"
+    assert env["LARDER_CLUSTER_PEERS"] == ",".join(f"larder-{n}.larder-peers.{NAMESPACE}.svc:7379" for n in range(3))
 
 
 @pytest.mark.long
@@ -244,7 +253,8 @@ def test_the_compose_file_forms_a_cluster(tmp_path):
 def test_the_stateful_set_forms_a_cluster_and_replaces_pods(tmp_path):
     with start_engine(tmp_path) as engine:
         vault, backup = start_vault(engine, tmp_path)
-        pods = [pod(tmp_path, ordinal, backup=backup) for ordinal in range(STATEFUL_SET["replicas"])]
+        secrets = {"larder": SECRETS, "larder-backup": backup}
+        pods = [MANIFEST.pod(tmp_path, ordinal, secrets) for ordinal in range(MANIFEST.stateful_set["replicas"])]
         resp = POD_PORTS["resp"]
 
         # The names of the other pods do not resolve yet.
@@ -253,8 +263,7 @@ def test_the_stateful_set_forms_a_cluster_and_replaces_pods(tmp_path):
         assert probe(pods[2], "readinessProbe") == 503
         engine.start(pods[0])
         engine.start(pods[1])
-        for one in pods:
-            wait_for_probe(one, "readinessProbe", 200)
+        wait_until_ready(pods)
         wait_for_members(engine, pods)
         wait_for_reply(pods[0], resp, b"OK", "SET", "key", "value")
         wait_until(lambda: serves_amqp_and_s3(pods[0]), "the ports of the Service answer", ignore=OSError)
@@ -266,13 +275,13 @@ def test_the_stateful_set_forms_a_cluster_and_replaces_pods(tmp_path):
         assert probe(pods[0], "livenessProbe") == 200
         engine.start(pods[1])
         engine.start(pods[2])
-        for one in pods:
-            wait_for_probe(one, "readinessProbe", 200)
+        wait_until_ready(pods)
         wait_for_members(engine, pods)
 
         # A pod loses its volume.
         assert engine.stop(pods[1]) == 0
-        pods[1] = pod(tmp_path, 1, claim="second", backup=backup)
+        shutil.rmtree(pods[1].mounts["/data"])
+        pods[1] = MANIFEST.pod(tmp_path, 1, secrets)
         engine.start(pods[1])
         wait_for_probe(pods[1], "readinessProbe", 200)
         wait_for_members(engine, pods)
@@ -283,3 +292,92 @@ def test_the_stateful_set_forms_a_cluster_and_replaces_pods(tmp_path):
         wait_until(
             lambda: bucket.list_objects_v2(Bucket="backups", Prefix="larder/log/")["KeyCount"], "the log is archived"
         )
+
+
+@pytest.mark.long
+@pytest.mark.netns
+def test_a_removed_pod_joins_again_and_keeps_its_old_data(tmp_path):
+    with start_engine(tmp_path) as engine:
+        secrets = {"larder": SECRETS}
+        pods = start_pods(engine, MANIFEST, secrets)
+        wait_for_members(engine, pods)
+        wait_for_reply(pods[0], 6379, b"OK", "SET", "key", "value")
+        wait_until((pods[2].mounts["/run/larder"] / "was-ready").exists, "the pod has been ready")
+        volume = pods[2].mounts["/data"]
+
+        # Until the StatefulSet is scaled down, the kubelet restarts the container. It must not join again.
+        remove_member(engine, pods[0], pods[2])
+        assert engine.wait(pods[2]) == 0
+        engine.start(pods[2])
+        assert engine.wait(pods[2]) == 2
+        old_files = files_of(volume / "larder")
+
+        pods[2] = MANIFEST.pod(tmp_path, 2, secrets)
+        engine.start(pods[2])
+        wait_for_members(engine, pods)
+        wait_for_reply(pods[2], 6379, b"value", "GET", "key")
+        (aside,) = volume.glob("larder-removed-*")
+        assert files_of(aside) == old_files
+
+        # Scaled down first, the member learns of its removal only in the next pod.
+        assert engine.stop(pods[2]) == 0
+        remove_member(engine, pods[0], pods[2])
+        pods[2] = MANIFEST.pod(tmp_path, 2, secrets)
+        engine.start(pods[2])
+        assert engine.wait(pods[2]) == 0
+        engine.start(pods[2])
+        wait_for_members(engine, pods)
+        wait_for_reply(pods[2], 6379, b"value", "GET", "key")
+        assert len(list(volume.glob("larder-removed-*"))) == 2
+
+
+@needs_helm
+@pytest.mark.long
+@pytest.mark.netns
+def test_the_chart_runs_one_node_that_grows_into_a_cluster(tmp_path):
+    with start_engine(tmp_path) as engine:
+        vault, backup = start_vault(engine, tmp_path)
+        access = {name: value for name, value in backup.items() if "_S3_" in name}
+        secrets = {"orders": SECRETS, "orders-backup": access}
+        values = {"backup": {"archive": "s3://backups/orders"}}
+        (single,) = start_pods(engine, render(values | {"replicas": 1}, "orders"), secrets)
+        wait_until_ready([single])
+        wait_for_reply(single, 6379, b"OK", "SET", "key", "value")
+        wait_until(lambda: serves_amqp_and_s3(single), "the ports of the Service answer", ignore=OSError)
+        bucket = s3_client(9000, host=vault.address)
+        wait_until(lambda: bucket.list_objects_v2(Bucket="backups", Prefix="orders/log/")["KeyCount"], "it archives")
+        assert engine.stop(single) == 0
+
+        pods = start_pods(engine, render(values, "orders"), secrets)
+        wait_for_members(engine, pods)
+        wait_for_reply(pods[2], 6379, b"value", "GET", "key")
+        assert engine.exec(pods[2], "larder", "cli", "CONFIG", "GET", "cluster-zone").stdout.split()[1] == "zone-2"
+        assert not any("does not match any setting" in engine.log(pod) for pod in pods)
+
+
+@needs_helm
+@pytest.mark.long
+@pytest.mark.netns
+@pytest.mark.parametrize("client_certificates", [False, True])
+def test_the_chart_runs_a_cluster_with_only_tls(tmp_path, client_certificates):
+    authority = Authority(tmp_path / "ca", "ca")
+    certificate, key = authority.sign("larder", hosts=[f"*.larder-peers.{NAMESPACE}.svc", f"larder.{NAMESPACE}.svc"])
+    files = {"tls.crt": certificate, "tls.key": key, "ca.crt": authority.certificate}
+    secrets = {"larder": SECRETS, "larder-tls": {name: path.read_text() for name, path in files.items()}}
+    manifest = render({"tls": {"secretName": "larder-tls", "clientCertificates": client_certificates}})
+    with start_engine(tmp_path) as engine:
+        pods = start_pods(engine, manifest, secrets)
+        wait_until_ready(pods)
+        wait_for_members(engine, pods)
+        for pod in pods:
+            assert engine.exec(pod, "larder", "cli", "SET", "key", "value").stdout == "OK\n"
+
+        sockets = engine.exec(pods[0], "ss", "--listening", "--tcp", "--numeric", "--no-header").stdout
+        assert {int(line.split()[3].rpartition(":")[2]) for line in sockets.splitlines()} == {*manifest.ports.values()}
+        assert not {6379, 8080, 5672, 15672, 9000} & {*manifest.ports.values()}
+
+        context = ssl.create_default_context(cafile=authority.certificate)
+        context.check_hostname = False
+        refusal = pytest.raises(OSError) if client_certificates else contextlib.nullcontext()
+        with refusal, contextlib.closing(Http(manifest.ports["https"], context, host=pods[0].address)) as client:
+            assert client.request("GET", "/v1/kv/key").status == 401

@@ -1,0 +1,1 @@
+../../../contrib/alerts.yml
