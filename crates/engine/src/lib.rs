@@ -43,8 +43,8 @@ pub use context::session::Session;
 pub use context::spec::Spec;
 pub use context::table::table;
 pub use context::{
-    call, credit, elements, footprint, help, host, hot_keys, modules, placement, receipts, redact, session, slices,
-    spec, state, table, touches, transaction,
+    audit, call, credit, elements, footprint, help, host, hot_keys, modules, placement, receipts, redact, session,
+    slices, spec, state, table, touches, transaction,
 };
 pub use formats::{blob_record, blob_version, job_properties};
 pub use run::{exec, waiting};

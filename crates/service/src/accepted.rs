@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 impl Accepted {
     /// An executor for this connection. CLIENT LIST shows `protocol` as `lib-name`.
-    pub fn executor(&self, protocol: &str) -> Executor {
+    pub fn executor(&self, protocol: &'static str) -> Executor {
         let mut executor = Executor::new(Arc::clone(&self.server), Arc::clone(self.socket.client()), protocol);
         executor.note_peer(self.port, self.forwarded.as_ref());
         match (&self.forwarded, self.port) {

@@ -36,6 +36,7 @@
 //! | `executor/participant.rs`, `scratch.rs` | the steps of transactions over several shards that arrive there |
 //! | `executor/redirect.rs` | MOVED and REDIRECT |
 //! | `executor/observe.rs` | MONITOR, and statistics of nested commands |
+//! | `executor/audit.rs` | logs administrative commands with their author |
 //! | `executor/pushes.rs` | pub/sub messages for protocols other than RESP |
 //!
 //! Deliberately not here: what commands mean (`commands`), and sockets (`socket.rs`).
@@ -43,6 +44,7 @@
 //! Invariant: a protocol sends nothing that depends on a reply before [`Executor::wait_committed`] has returned.
 
 mod abandonment;
+mod audit;
 mod blocking;
 mod callee;
 mod calls;
@@ -94,7 +96,7 @@ use engine::host::Clients;
 use engine::level::Level;
 use engine::run::{Moment, Scratch};
 pub use net::future::BoxFuture;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use wire::reply::Protocol;
 use wire::reply_memory::ReplyMemory;
 
@@ -168,6 +170,7 @@ impl Executor {
                 is_listed: is_resp,
                 remote: None,
                 is_abandoned: false,
+                audited_request: Weak::new(),
             },
             request: PerRequest { collects: is_resp, ..PerRequest::new(server.node.leader_epoch()) },
             command: PerCommand { timer: server.statistics.timer(), ..PerCommand::default() },
@@ -191,9 +194,10 @@ impl Executor {
     }
 
     /// An executor for a connection of another protocol. Replies are in RESP3. CLIENT LIST shows `protocol` as `lib-name`.
-    pub fn new(server: Arc<Server>, client: Arc<Client>, protocol: &str) -> Executor {
+    pub fn new(server: Arc<Server>, client: Arc<Client>, protocol: &'static str) -> Executor {
         let mut session = Session::new(client.id(), server.host().users());
         session.lib_name = protocol.as_bytes().to_vec();
+        session.protocol_name = protocol;
         let executor = Executor::with(server, client, session, Origin::Protocol);
         executor.update_registry();
         executor

@@ -59,7 +59,7 @@ impl Server {
             self.setting_changed(setting.name);
             let is_secret = config::SettingId::find(setting.name).is_some_and(|(id, _)| id.row().is_secret());
             let shown = if is_secret { config::redact::REDACTED } else { &setting.text };
-            tracing::info!(setting = setting.name, value = shown, "changed by CONFIG SET");
+            tracing::debug!(setting = setting.name, value = %config::redact::UserData(shown), "changed by CONFIG SET");
         }
         Ok(())
     }

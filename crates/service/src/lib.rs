@@ -10,6 +10,7 @@
 //! | [`forwarding`], [`proxied_session`] | let a leader serve a connection, or the session of an AMQP client |
 //! | [`deleted_users`] | revokes the access keys of deleted users |
 //! | [`executor`] | runs commands, on this node or in calls |
+//! | [`audit`] | logs administrative changes with their author |
 //! | [`host`] | what commands need from the server |
 //! | [`alarms`], [`stats`] | INFO, and what blocks writes |
 //! | [`catalog`], [`users`] | users and cluster settings |
@@ -25,6 +26,7 @@
 mod accepted;
 pub mod alarms;
 pub mod allowance;
+pub mod audit;
 pub mod blob_io;
 pub mod browser;
 pub mod catalog;

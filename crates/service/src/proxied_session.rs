@@ -44,7 +44,7 @@ impl Server {
 
 impl Proxied {
     /// A pinned executor with the user that the first node has authenticated. It is logged out if that user is missing here.
-    pub fn executor(&self, protocol: &str) -> Executor {
+    pub fn executor(&self, protocol: &'static str) -> Executor {
         let mut executor = Executor::new(Arc::clone(&self.server), Arc::clone(&self.client), protocol).pinned();
         self.login.apply_login(&self.server, executor.session());
         executor.session().client_node.clone_from(&self.login.node);

@@ -28,8 +28,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ]),
     ("crates/service/src", &[
         "lib", "live_settings", "unix_socket", "listener", "accepted", "resp", "forwarding", "proxied_session",
-        "deleted_users", "executor", "host", "alarms", "stats", "catalog", "users", "memory", "blob_io", "server",
-        "memory_limit", "allowance", "user_record", "role", "browser", "signals", "error", "socket",
+        "deleted_users", "executor", "audit", "host", "alarms", "stats", "catalog", "users", "memory", "blob_io",
+        "server", "memory_limit", "allowance", "user_record", "role", "browser", "signals", "error", "socket",
     ]),
 ];
 

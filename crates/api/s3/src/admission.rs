@@ -27,6 +27,7 @@ impl Admission {
         if (operation == "PostObject") != form.is_some() {
             return Err(s3_error!(MalformedPOSTRequest, "the Content-Type of the form cannot be read"));
         }
+        api.audit_operation(operation).await;
         api.check_development_host(headers)?;
         let is_unsigned =
             request.credentials().is_none() && withheld.as_ref().is_none_or(|withheld| withheld.credentials.is_none());

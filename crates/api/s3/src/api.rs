@@ -15,6 +15,7 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use service::Server;
+use service::audit::AuditedRequest;
 use service::executor::{ErrorCode, ErrorReply, Executor, OrEnded};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -45,6 +46,8 @@ pub struct Api {
     pub(super) error_details: Mutex<Details>,
     /// What the current request needs to evaluate policies.
     pub(super) request_state: Mutex<RequestState>,
+    /// Set if the current request is an administrative change.
+    pub(super) audited: Mutex<Option<Arc<AuditedRequest>>>,
     /// As [`engine::Session::needs_password`].
     pub(super) needs_password: bool,
     /// The port that the client connected to. `None` if another node forwards the connection.
@@ -82,6 +85,7 @@ impl Api {
             request_id: Mutex::default(),
             error_details: Mutex::default(),
             request_state: Mutex::default(),
+            audited: Mutex::default(),
             needs_password,
             port,
             calls_leader,

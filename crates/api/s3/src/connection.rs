@@ -414,7 +414,9 @@ async fn respond(
                     preflight(&api, &address.bucket, cors_request.as_ref()).await?
                 } else {
                     let body = Body::http_body(WatchedBody(body, Arc::clone(&api.presence)));
-                    call(&api, service, parts, body, &address).await?
+                    let called = call(&api, service, parts, body, &address).await;
+                    api.end_audit(called.as_ref().ok().map(Response::status));
+                    called?
                 }
             }
         }

@@ -25,6 +25,7 @@
 //! | `api.rs` | runs commands, as the user whose access key has signed |
 //! | `errors.rs` | the elements of error responses |
 //! | `access.rs` | access keys and permissions |
+//! | `audit.rs` | which requests are logged with their author |
 //! | `table.rs` | the handler of each operation |
 //! | `buckets.rs`, `cors.rs` | buckets, their settings, and CORS |
 //! | `policy.rs`, `lifecycle.rs`, `notifications.rs`, `documents.rs` | the configuration of a bucket, and its JSON |
@@ -54,6 +55,7 @@ mod admin;
 mod admission;
 mod api;
 mod archive;
+mod audit;
 mod browsers;
 mod buckets;
 mod buffered;

@@ -18,6 +18,7 @@ use super::key_options::KeyOptions;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated};
 use engine::acl::ROOT_KEY_USER;
+use engine::audit::Audit;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
@@ -64,7 +65,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             summary: "Creates an access key for a user; returns its ID and secret. An existing ID and secret can be imported. With REPLACE, a key of the same user gets the new secret. UPDATE changes only an existing key.",
             syntax: "user [key-id secret [REPLACE | UPDATE] [STATUS <ON | OFF>] [EXPIRES unix-ms] [POLICY document] [NAME name] [DESCRIPTION description]]",
             handler: add,
-            touches: Touches::secrets(Secrets::From(4)),
+            touches: Touches::secrets(Secrets::From(4)).audited(Audit::Args(2)),
             ..ROW
         },
         Spec {
@@ -74,6 +75,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             summary: "Deletes an access key; returns the number of keys deleted.",
             syntax: "key-id",
             handler: delete,
+            touches: Touches::audit(Audit::AllArgs),
             ..ROW
         },
         Spec {

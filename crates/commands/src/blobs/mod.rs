@@ -62,6 +62,7 @@ mod write;
 
 use base::{BlobFileId, Reader};
 use bucket::Bucket;
+use engine::audit::Audit;
 use engine::blob_record::{Body, Fields, Record, read_files};
 use engine::blob_version::VersionId;
 use engine::call::Call;
@@ -163,7 +164,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Runs DELVERSION or RETAIN with these arguments, even if the version is retained in governance mode.",
             syntax: "bucket name <DELVERSION | RETAIN> argument [argument ...]",
             handler: locks::bypass,
-            touches: Touches::keys(&[KeyUse::RM_DELETE]),
+            touches: Touches::keys(&[KeyUse::RM_DELETE]).audited(Audit::AllArgs),
             ..WRITE
         },
         Spec {
@@ -191,6 +192,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Creates a bucket with the given settings. OBJECTLOCK enables versioning and object lock.",
             syntax: "bucket [OBJECTLOCK] [name value [name value ...]]",
             handler: buckets::create,
+            touches: WRITE.touches.audited(Audit::AllArgs),
             ..WRITE
         },
         Spec {
@@ -211,7 +213,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Deletes the policy, lifecycle rules or notifications of a bucket; returns the number of documents deleted.",
             syntax: "bucket <POLICY | LIFECYCLE | NOTIFICATION>",
             handler: config::delete,
-            touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
+            touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]).audited(Audit::AllArgs),
             ..WRITE
         },
         Spec {
@@ -231,7 +233,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Deletes an empty bucket and its incomplete uploads; returns the number of buckets deleted.",
             syntax: "bucket",
             handler: buckets::drop_bucket,
-            touches: Touches::keys(&[KeyUse::RM_DELETE]),
+            touches: Touches::keys(&[KeyUse::RM_DELETE]).audited(Audit::AllArgs),
             ..WRITE
         },
         Spec {
@@ -294,6 +296,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Sets or releases the legal hold of a version.",
             syntax: "bucket name <ON | OFF> [VERSION id]",
             handler: locks::hold,
+            touches: WRITE.touches.audited(Audit::AllArgs),
             ..WRITE
         },
         Spec {
@@ -346,6 +349,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Sets or extends the retention of a version, until a Unix time in milliseconds.",
             syntax: "bucket name <GOVERNANCE until | COMPLIANCE until | NONE> [VERSION id]",
             handler: locks::retain,
+            touches: WRITE.touches.audited(Audit::AllArgs),
             ..WRITE
         },
         Spec {
@@ -353,7 +357,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Changes settings of a bucket. An empty value removes one.",
             syntax: "bucket name value [name value ...]",
             handler: settings::set,
-            touches: Touches::varying(use_of_settings),
+            touches: Touches::varying(use_of_settings).audited(Audit::AllArgs),
             ..WRITE
         },
         Spec {
@@ -365,7 +369,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Replaces a configuration of a bucket.",
             syntax: "bucket <POLICY | LIFECYCLE | NOTIFICATION | VERSIONING | OBJECTLOCK> json",
             handler: config::set,
-            touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
+            touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]).audited(Audit::Args(1)),
             ..WRITE
         },
         Spec {

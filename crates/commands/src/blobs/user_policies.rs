@@ -6,11 +6,13 @@ use super::config::ConfigKind;
 use super::policy::{self, Policy};
 use engine::acl::catalog::Edit;
 use engine::acl::{is_policy_name, submit};
+use engine::audit::Audit;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::help::{HELP, help};
 use engine::route::Route;
 use engine::spec::{ADMIN, Arity, ROW, Scope, Spec};
+use engine::touches::Touches;
 
 const READ: Spec = Spec { flags: ADMIN, since: "larder 0.4", route: Route::NODE_REPORT, ..ROW };
 const WRITE: Spec =
@@ -31,6 +33,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             summary: "Removes a policy that no user has. A built-in policy gets its original document back.",
             syntax: "name",
             handler: delete,
+            touches: Touches::audit(Audit::AllArgs),
             ..WRITE
         },
         Spec {
@@ -56,6 +59,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             summary: "Creates or replaces a policy on all nodes.",
             syntax: "name document",
             handler: set,
+            touches: Touches::audit(Audit::Args(1)),
             ..WRITE
         },
     ],

@@ -10,6 +10,7 @@
 use crate::hll::self_test;
 use crate::hll::sparse::Run;
 use crate::hll::{self, Corrupt, DENSE_BYTES, Encoding, HEAD_BYTES, Observation, Registers};
+use engine::audit::Audit;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
@@ -45,7 +46,7 @@ const ADD: Spec = Spec {
 };
 
 const DEBUG: Spec = Spec {
-    touches: Touches::keys(&[KeyUse::RW_ACCESS]),
+    touches: Touches::keys(&[KeyUse::RW_ACCESS]).audited(Audit::Never),
     arity: Arity::Exactly(3),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::ADMIN),
     keys: Keys::Range { first: 2, last: 2, step: 1 },
@@ -125,6 +126,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Checks that both forms of a HyperLogLog agree and that estimates are as good as they should be.",
         syntax: "",
         handler: self_test,
+        touches: ADD.touches.audited(Audit::Never),
         ..ADD
     },
 ];

@@ -11,6 +11,7 @@
 use super::{COMMANDS, DBS, DONE, WRITE};
 use base::DbId;
 use engine::acl;
+use engine::audit::Audit;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::route::{Data, Route};
@@ -64,6 +65,7 @@ pub(crate) const RESYNC: Spec = Spec {
     syntax: "address",
     handler: resync,
     route: WITH_LOG,
+    touches: WRITE.touches.audited(Audit::Never),
     ..WRITE
 };
 

@@ -11,6 +11,7 @@ use crate::queues::topology;
 use base::number::parse_i64;
 use base::{DB_COUNT, DbId, PartitionId};
 use engine::acl::Categories;
+use engine::audit::Audit;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
@@ -61,7 +62,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "flushall",
-        touches: ROW.touches.reaching(Dbs::All),
+        touches: ROW.touches.reaching(Dbs::All).audited(Audit::Args(0)),
         since: "1.0.0",
         summary: "Removes all keys from all databases.",
         handler: flush_all,
@@ -74,11 +75,12 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Removes all keys from the selected database.",
         handler: flush_db,
         route: Route::dispatch(Dispatch::WholeDatabase(Merge::Same)),
+        touches: ROW.touches.audited(Audit::Args(0)),
         ..ROW
     },
     Spec {
         name: "swapdb",
-        touches: ROW.touches.reaching(Dbs::At(&[1, 2])),
+        touches: ROW.touches.reaching(Dbs::At(&[1, 2])).audited(Audit::AllArgs),
         arity: Arity::Exactly(3),
         flags: Flags::WRITE.and(Flags::FAST).and(Flags::DANGEROUS),
         since: "4.0.0",

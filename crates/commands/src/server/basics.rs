@@ -6,6 +6,7 @@
 use crate::server::replicaof::REPLICAOF;
 use base::number::parse_i64;
 use engine::acl::Categories;
+use engine::audit::Audit;
 use engine::call::{Await, Call, Flow};
 use engine::error::Error;
 use engine::handlers::client::timeout_ms;
@@ -32,6 +33,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Writes a backup into a new folder of a directory on the server's machine, and waits until it is durable. With KEEP, `backup-keep` never removes it.",
         syntax: "directory [KEEP]",
         handler: backup,
+        touches: Touches::audit(Audit::Args(1)),
         ..ROW
     },
     Spec {

@@ -12,6 +12,7 @@ use super::topology::{info, myshardid, nodes, replicas, shards, slots};
 use base::PartitionId;
 use base::number::parse_i64;
 use base::slot::{SLOT_COUNT, slot_of};
+use engine::audit::Audit;
 use engine::call::{Await, Call, Flow};
 use engine::cluster::DISABLED;
 use engine::cluster::{ClusterChange, ClusterView};
@@ -20,6 +21,7 @@ use engine::help::{HELP, help};
 use engine::refuse;
 use engine::route::{Data, Dispatch, Route};
 use engine::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
+use engine::touches::Touches;
 use keyspace::database::has_expired;
 use std::ops::ControlFlow;
 use wire::reply::{Protocol, Reply};
@@ -36,7 +38,8 @@ const SUB: Spec = Spec {
     route: Route::NODE_REPORT,
     ..ROW
 };
-const CHANGE: Spec = Spec { flags: ADMIN.and(Flags::NO_MULTI), route: FOR_LEADER, ..SUB };
+const CHANGE: Spec =
+    Spec { flags: ADMIN.and(Flags::NO_MULTI), route: FOR_LEADER, touches: Touches::audit(Audit::AllArgs), ..SUB };
 /// Commands of Redis that assign slots and connect nodes.
 const FOREIGN: Spec = Spec {
     arity: Arity::AtLeast(2),
@@ -44,6 +47,7 @@ const FOREIGN: Spec = Spec {
     summary: "Is refused: the cluster assigns the slots itself. `larder serve --join` adds members.",
     syntax: "[arg [arg ...]]",
     handler: foreign,
+    touches: Touches::audit(Audit::Never),
     ..SUB
 };
 
@@ -72,6 +76,7 @@ const SUBCOMMANDS: &[Spec] = &[
         syntax: "<count | ALL>",
         handler: blobcopies,
         route: Route::data(Data::Main),
+        touches: Touches::audit(Audit::AllArgs),
         ..SUB
     },
     Spec {
@@ -163,6 +168,7 @@ const SUBCOMMANDS: &[Spec] = &[
         flags: ADMIN,
         summary: "Returns the command that starts a new member. It contains the cluster's secret.",
         handler: invite,
+        touches: Touches::audit(Audit::Args(0)),
         ..SUB
     },
     Spec {
@@ -262,6 +268,7 @@ const SUBCOMMANDS: &[Spec] = &[
         complexity: "O(N) for N bytes of data",
         summary: "Compares the data of all members and returns which of them differ. Other commands keep running.",
         handler: verify,
+        touches: Touches::audit(Audit::Never),
         ..CHANGE
     },
 ];

@@ -3,6 +3,7 @@
 //! Deliberately not here: what settings there are, which the server knows.
 
 use engine::acl;
+use engine::audit::Audit;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::help::{HELP, help};
@@ -54,7 +55,7 @@ pub const CONFIG: Spec = Spec {
         },
         Spec {
             name: "set",
-            touches: Touches::secrets(Secrets::Settings),
+            touches: Touches::secrets(Secrets::Settings).audited(Audit::Settings),
             arity: Arity::AtLeast(4),
             flags: ADMIN,
             since: "2.0.0",

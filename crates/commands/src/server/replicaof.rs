@@ -5,11 +5,13 @@
 use crate::server::cluster::for_leader;
 use base::number::parse_u64;
 use base::{DB_COUNT, DbId};
+use engine::audit::Audit;
 use engine::call::{Await, Call, Flow};
 use engine::error::Error;
 use engine::role::{Role, RoleChange};
 use engine::route::Route;
 use engine::spec::{Arity, Flags, ROW, Scope, Spec};
+use engine::touches::Touches;
 
 /// Longest name in the DNS.
 const HOST_BYTES_MAX: usize = 255;
@@ -24,6 +26,7 @@ pub(super) const REPLICAOF: Spec = Spec {
     syntax: "<host port [REPLACE] | NO ONE [FORCE]>",
     handler: replicaof,
     route: Route::ANYWHERE,
+    touches: Touches::audit(Audit::Args(2)),
     ..ROW
 };
 

@@ -22,9 +22,10 @@
 //! | `host.rs`, `observer.rs` | the server as commands see it, and how it learns of nested commands |
 //! | `hot_keys.rs` | which keys are used most |
 //! | `durations.rs` | arguments that are durations or counts |
-//! | `redact.rs` | hides secrets from logs |
+//! | `redact.rs`, `audit.rs` | hides secrets from logs; which commands are logged with their author |
 //! | `help.rs`, `client_line.rs`, `version.rs`, `modules.rs` | parts of replies that several commands share |
 
+pub mod audit;
 pub mod call;
 pub(crate) mod categories;
 mod choices;

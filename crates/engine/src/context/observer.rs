@@ -8,7 +8,7 @@ use crate::run::Moment;
 use crate::types::error::{Error, Limit};
 use crate::types::outcome::Verdict;
 use base::{DbId, TimeMs};
-use wire::args::Args;
+use wire::args::{Args, ArgsQueue};
 
 /// What caused a command to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +79,23 @@ pub trait Observer {
 
     /// A command, nested or not, has deleted databases or a bucket as `user`. `time` is that of its journal record.
     fn deleted(&self, _what: &Deleted, _user: &[u8], _time: TimeMs) {}
+
+    /// A script has called an administrative command, and that is not undone.
+    fn audited(&self, _change: &ScriptChange) {}
+}
+
+/// An administrative command that a script has called.
+pub struct ScriptChange {
+    /// Its row.
+    pub resolved: Resolved,
+    /// Its arguments, as the only command.
+    pub command: ArgsQueue,
+    /// The name of the user.
+    pub user: Vec<u8>,
+    /// The protocol of the client.
+    pub protocol_name: &'static str,
+    /// The text of its error reply, if it has one.
+    pub error: Option<Vec<u8>>,
 }
 
 /// What a command has deleted as a whole.

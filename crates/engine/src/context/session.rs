@@ -95,6 +95,8 @@ pub struct Session {
     pub db: DbId,
     /// RESP2 or RESP3.
     pub protocol: Protocol,
+    /// The protocol of the client, as the log names it: `resp`, `http`, `s3` and so on.
+    pub protocol_name: &'static str,
     /// CLIENT SETNAME.
     pub name: Vec<u8>,
     /// CLIENT SETINFO LIB-NAME.
@@ -221,6 +223,7 @@ impl Session {
             db: DbId(0),
             protocol: Protocol::Resp2,
             name: Vec::new(),
+            protocol_name: "resp",
             lib_name: Vec::new(),
             lib_version: Vec::new(),
             user: Arc::clone(users.default()),
@@ -301,6 +304,7 @@ impl Session {
             revealed: self.revealed,
             takes_slices: self.takes_slices,
             takes_string_slices: self.takes_string_slices,
+            protocol_name: self.protocol_name,
             lib_name: std::mem::take(&mut self.lib_name),
             lib_version: std::mem::take(&mut self.lib_version),
             ..Session::new(self.id, users)

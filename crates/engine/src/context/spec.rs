@@ -77,6 +77,12 @@ impl Spec {
         });
     }
 
+    /// Whether the command is an administrative change, whose author the server logs.
+    #[inline]
+    pub fn is_audited(&self, args: &Args<'_>) -> bool {
+        self.touches.audit.applies(self.flags, self.route.node, args)
+    }
+
     /// How a command uses its keys, judged by its flags alone.
     pub fn key_use_by_flags(&self) -> KeyUse {
         if self.flags.has(Flags::READONLY) { KeyUse::RO_ACCESS } else { KeyUse::RW_ACCESS_UPDATE }

@@ -6,6 +6,7 @@
 //!
 //! Source: key specifications of Redis 7.2, from which the words `RO`, `ACCESS` and so on come.
 
+use crate::context::audit::Audit;
 use crate::context::categories::Categories;
 use crate::context::spec::Spec;
 use keyspace::Tx;
@@ -151,6 +152,8 @@ pub struct Touches {
     pub dbs: Dbs,
     /// Its secrets.
     pub secrets: Secrets,
+    /// Whether the server logs its author, and with which arguments.
+    pub audit: Audit,
     /// Categories that neither its group nor its flags imply.
     pub categories: Categories,
     /// Keys that are known only under the locks. Only top-level rows have this.
@@ -164,6 +167,7 @@ impl Touches {
         channels: ChannelArgs::None,
         dbs: Dbs::Selected,
         secrets: Secrets::None,
+        audit: Audit::ByFlags,
         categories: Categories::NONE,
         further_keys: None,
     };
@@ -187,6 +191,17 @@ impl Touches {
     /// Arguments that are secrets.
     pub const fn secrets(secrets: Secrets) -> Touches {
         Touches { secrets, ..Touches::BY_FLAGS }
+    }
+
+    /// What the log shows of an administrative change.
+    pub const fn audit(audit: Audit) -> Touches {
+        Touches::BY_FLAGS.audited(audit)
+    }
+
+    /// The same, logged in this way.
+    #[must_use]
+    pub const fn audited(self, audit: Audit) -> Touches {
+        Touches { audit, ..self }
     }
 
     /// The same, in these categories as well.

@@ -8,6 +8,7 @@ use crate::acl::check::check;
 use crate::acl::text::{is_name, parse_users, print_users};
 use crate::catalog::deletions::Cause;
 use crate::catalog::edit::{Changes, Edit};
+use crate::context::audit::Audit;
 use crate::context::call::{Await, Call, Flow};
 use crate::context::categories::Categories;
 use crate::context::help::{HELP, help};
@@ -66,6 +67,7 @@ pub const ACL: Spec = Spec {
             syntax: "username [username ...]",
             scope: Scope::Each,
             handler: deluser,
+            touches: Touches::audit(Audit::AllArgs),
             ..USERS
         },
         Spec {
@@ -124,6 +126,7 @@ pub const ACL: Spec = Spec {
             summary: "Returns the commands that were refused lately, or clears that list.",
             syntax: "[count | RESET]",
             handler: log,
+            touches: Touches::audit(Audit::IfReset),
             ..USERS
         },
         Spec {
@@ -136,7 +139,7 @@ pub const ACL: Spec = Spec {
         },
         Spec {
             name: "setuser",
-            touches: Touches::secrets(Secrets::From(3)),
+            touches: Touches::secrets(Secrets::From(3)).audited(Audit::Rules),
             arity: Arity::AtLeast(3),
             complexity: "O(N) where N is the number of rules",
             summary: "Applies rules to a user, and creates it if necessary.",

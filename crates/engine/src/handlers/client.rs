@@ -3,6 +3,7 @@
 //! Deliberately not here: selecting connections for CLIENT LIST and CLIENT KILL (`client_filter.rs`), and tracking
 //! (`client_tracking.rs`).
 
+use crate::context::audit::Audit;
 use crate::context::call::{Await, Call, Flow};
 use crate::context::client_line::put_line;
 use crate::context::elements::Elements;
@@ -114,6 +115,7 @@ const SUBCOMMANDS: &[Spec] = &[
         syntax: FILTERS,
         handler: kill,
         route: Route { node: Placement::NodeChange, ..ROW.route },
+        touches: Touches::audit(Audit::AllArgs),
         ..ROW
     },
     Spec {
@@ -156,6 +158,7 @@ const SUBCOMMANDS: &[Spec] = &[
         syntax: "timeout [WRITE | ALL]",
         handler: pause,
         route: Route { node: Placement::NodeChange, ..ROW.route },
+        touches: Touches::audit(Audit::AllArgs),
         ..ROW
     },
     Spec {
@@ -216,6 +219,7 @@ const SUBCOMMANDS: &[Spec] = &[
         syntax: "client-id [TIMEOUT | ERROR]",
         handler: unblock,
         route: Route { node: Placement::Leader, ..ROW.route },
+        touches: Touches::audit(Audit::Never),
         ..ROW
     },
     Spec {

@@ -3,9 +3,11 @@
 use crate::acl::submit;
 use crate::catalog::edit::Edit;
 use crate::catalog::quotas::{QuotaKind, database_named};
+use crate::context::audit::Audit;
 use crate::context::call::{Call, Flow};
 use crate::context::help::{HELP, help};
 use crate::context::spec::{ADMIN, ROW, Spec};
+use crate::context::touches::Touches;
 use crate::context::users::quotas::is_administrator;
 use crate::types::attributes::{Arity, Scope};
 use crate::types::error::{Error, refuse};
@@ -38,6 +40,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             summary: "Removes a quota, if it exists.",
             syntax: "<DATABASE-BYTES | BUCKET-BYTES | USER-CONNECTIONS | USER-REQUESTS | VHOST-QUEUES> name",
             handler: delete,
+            touches: Touches::audit(Audit::AllArgs),
             ..SUBCOMMAND
         },
         Spec { route: Route::NODE_REPORT, ..HELP },
@@ -57,6 +60,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             summary: "Sets a quota on all nodes.",
             syntax: "<DATABASE-BYTES | BUCKET-BYTES | USER-CONNECTIONS | USER-REQUESTS | VHOST-QUEUES> name limit [EVICT]",
             handler: set,
+            touches: Touches::audit(Audit::AllArgs),
             ..SUBCOMMAND
         },
     ],

@@ -25,10 +25,10 @@ use crate::types::error::{Error, Limit, NO_MEMORY};
 use crate::types::outcome::Verdict;
 use crate::types::route::Dispatch;
 use smallvec::SmallVec;
-use wire::args::Args;
+use wire::args::{Args, ArgsQueue};
 use wire::reply::Protocol;
 
-pub use crate::context::observer::{Deleted, Inner, Observer, Origin};
+pub use crate::context::observer::{Deleted, Inner, Observer, Origin, ScriptChange};
 
 /// The result of a command inside another one. Its reply has been written in any case.
 #[derive(Debug)]
@@ -103,7 +103,24 @@ impl<'c> Call<'c> {
         }
         let (db, reply) = (self.session.db, self.reply.since(start));
         self.observer.ran(&Inner { resolved, args, db, reply, verdict, limit, origin });
+        if origin == Origin::Script && spec.is_audited(&args) {
+            let change = self.script_change(resolved, &args, reply.strip_prefix(b"-"));
+            self.at_end(move |ending| {
+                if let Ending::Commit(_, observer) = ending {
+                    observer.audited(&change);
+                }
+            });
+        }
         Stepped { flow, is_refused: verdict.is_error(), limit }
+    }
+
+    /// Describes an administrative command of the running script for the observer.
+    #[cold]
+    pub(crate) fn script_change(&self, resolved: Resolved, args: &Args<'_>, error: Option<&[u8]>) -> ScriptChange {
+        let mut command = ArgsQueue::default();
+        command.push(args.iter());
+        let (user, protocol_name) = (self.session.user.name().to_vec(), self.session.protocol_name);
+        ScriptChange { resolved, command, user, protocol_name, error: error.map(<[u8]>::to_vec) }
     }
 
     /// Tells the observer what the command has deleted, unless that is undone.

@@ -9,9 +9,11 @@
 //! Unlike in Redis, each thread runs a library's code for itself. So each thread has its own copy of variables that a
 //! library keeps outside of its functions.
 
+use crate::context::audit::Audit;
 use crate::context::call::{Call, Flow};
 use crate::context::help::{HELP, help};
 use crate::context::spec::{ROW, Spec};
+use crate::context::touches::Touches;
 use crate::script_cache::library_set::{Libraries, Library, LibrarySet};
 use crate::scripts::eval::RUNS_SCRIPT;
 use crate::scripts::libraries::{make, name_of};
@@ -36,6 +38,7 @@ const CHANGING_ROW: Spec = Spec {
     scope: Scope::Whole,
     complexity: "O(1)",
     route: Route::data(Data::Everywhere),
+    touches: Touches::audit(Audit::Args(0)),
     ..FUNCTION_ROW
 };
 const FCALL_ROW: Spec = Spec {
@@ -82,6 +85,7 @@ static SUBCOMMANDS: &[Spec] = &[
         summary: "Deletes a library and its functions.",
         syntax: "library-name",
         handler: delete,
+        touches: Touches::audit(Audit::AllArgs),
         ..CHANGING_ROW
     },
     Spec {

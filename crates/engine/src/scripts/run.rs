@@ -589,6 +589,7 @@ impl ScriptHost for Within<'_, '_> {
             Err(_) if self.call.ensure_no_conflict().is_err() => return Called::Aborted,
             Err(error) => {
                 self.call.observer.refused(&args, error.reply());
+                self.audit_refusal(&args, &error);
                 Reply::new(reply, protocol).error(error.reply());
                 self.call.track_failure(None, &error, Origin::Script);
                 return if self.must_abort() { Called::Aborted } else { Called::Declined };
@@ -637,6 +638,18 @@ impl ScriptHost for Within<'_, '_> {
 }
 
 impl Within<'_, '_> {
+    /// Tells the observer of an administrative command that was refused before it ran.
+    #[cold]
+    fn audit_refusal(&mut self, args: &Args<'_>, error: &Error) {
+        // After a conflict, the script runs again, and the refusal is logged then.
+        if let Ok(resolved) = resolve(self.call.table, args)
+            && resolved.spec.is_audited(args)
+            && self.call.lock_remaining().is_ok()
+        {
+            self.call.observer.audited(&self.call.script_change(resolved, args, Some(error.reply().as_bytes())));
+        }
+    }
+
     /// Whether the failure of its last command ends the script at once.
     #[cold]
     fn must_abort(&mut self) -> bool {

@@ -22,7 +22,7 @@ use super::{Executor, Origin, Transport};
 use crate::socket::End;
 use base::TimeMs;
 use engine::Flags;
-use engine::nested::{Deleted, Inner, Observer};
+use engine::nested::{Deleted, Inner, Observer, ScriptChange};
 use engine::run::{self, Moment, Ran, Resolved};
 use std::cell::{Cell, RefCell};
 use std::future::{pending, poll_fn};
@@ -82,6 +82,10 @@ impl Observer for WaitObserver<'_> {
 
     fn refused(&self, args: &Args<'_>, error: &str) {
         self.inner.refused(args, error);
+    }
+
+    fn audited(&self, change: &ScriptChange) {
+        self.inner.audited(change);
     }
 
     fn deleted(&self, what: &Deleted, user: &[u8], time: TimeMs) {

@@ -94,7 +94,10 @@ impl<'c> Callee<'c> {
             Some(remote) => Arc::clone(&remote.client),
             None => server.clients.unregistered_at(call.client, &call.address),
         };
-        let session = Session::new(call.client, server.host().users());
+        let mut session = Session::new(call.client, server.host().users());
+        // Only scripts log it. These are the two protocols that run scripts, and a call does not name its own.
+        session.protocol_name =
+            remote.as_ref().map_or("unknown", |remote| if remote.is_resp { "resp" } else { "http" });
         let mut executor = Executor::with(server, client, session, Origin::Call);
         executor.connection.admission.ends_with_kill = remote.as_ref().is_some_and(|remote| remote.is_resp);
         executor.connection.remote = remote;

@@ -118,6 +118,8 @@ impl Executor {
         let answer = Box::pin(self.call_first_node(args, transport)).await?;
         self.refresh_clock(moment);
         let Some(Answer { state, reply, closes }) = answer else { return Ok(None) };
+        // The first node has logged it.
+        self.command.changes.iter_mut().for_each(|pending| pending.discard());
         self.session.begin_reply();
         let (start, revealed) = (self.out.len(), self.session.revealed);
         if spec.route.state == State::Reset {

@@ -1,14 +1,16 @@
-//! Shows commands to MONITOR, counts and logs commands that run inside others, and logs mass deletions.
+//! Shows commands to MONITOR, counts and logs commands that run inside others, and logs mass deletions and the administrative
+//! commands of scripts.
 
 use super::Executor;
 use crate::Server;
+use crate::audit::{Author, ChangeOutcome, describe_command};
 use base::{DbId, TimeMs};
 use clients::Client;
 use clients::monitor::{MonitoredCommand, SAMPLE_INTERVAL};
 use clients::statistics::{Finished, Timer};
 use config::redact::UserData;
 use engine::hot_keys::{Cost, uses_keys};
-use engine::nested::{Deleted, Inner, Observer, Origin};
+use engine::nested::{Deleted, Inner, Observer, Origin, ScriptChange};
 use engine::run::Resolved;
 use engine::{Flags, Session};
 use std::cell::Cell;
@@ -146,6 +148,12 @@ impl Observer for NestedObserver<'_> {
             shard,
             "{what}; `larder restore --until {before:.3}` recovers the state before that from an archive{rule}"
         );
+    }
+
+    fn audited(&self, change: &ScriptChange) {
+        let author = Author::new(self.server, Some(&change.user), self.client.address(), change.protocol_name);
+        let outcome = change.error.as_deref().map_or(ChangeOutcome::Done, ChangeOutcome::of_error);
+        author.log(&describe_command(&change.resolved, &change.command.args(0)), &outcome, Some("script"));
     }
 
     fn refused(&self, args: &Args<'_>, error: &str) {

@@ -293,6 +293,7 @@ impl Dispatcher<'_> {
         }
         self.executor.client.begin_command(resolved.number());
         self.executor.client.end_command(env::monotonic_ns());
+        self.executor.command.changes.iter_mut().for_each(|pending| pending.note_reply(reply));
         if matches!(self.executor.session.reply_mode, ReplyMode::On) {
             self.executor.out.extend_from_slice(reply);
         }

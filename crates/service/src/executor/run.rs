@@ -56,6 +56,8 @@ pub(crate) enum Progress {
     Finished,
     /// It has not begun: it may have to wait first, or is refused.
     NotBegun,
+    /// It has not begun, and is an administrative change (`audit.rs`).
+    Audited,
     /// It has run, and must wait, or something is to be done after it.
     Stopped {
         /// Where its reply begins.
@@ -96,7 +98,21 @@ impl Executor {
         resolved: &Result<Resolved, engine::Error>,
         moment: &mut Moment,
     ) -> Progress {
-        let Ok(resolved) = resolved else { return Progress::NotBegun };
+        match resolved {
+            Ok(resolved) if self.is_audited(resolved, args) => Progress::Audited,
+            Ok(resolved) => self.try_execute_known(args, hashed, resolved, moment),
+            Err(_) => Progress::NotBegun,
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn try_execute_known(
+        &mut self,
+        args: &Args<'_>,
+        hashed: HashedKeys<'_>,
+        resolved: &Resolved,
+        moment: &mut Moment,
+    ) -> Progress {
         if self.connection.is_abandoned || self.must_catch_up(resolved.spec) {
             return Progress::NotBegun;
         }
@@ -173,7 +189,9 @@ impl Executor {
     ) -> Result<Option<(usize, Position, Flow)>, End> {
         let ran = match progress {
             Progress::Finished => return Ok(None),
-            Progress::NotBegun => Box::pin(self.execute_and_await_revoked(args, resolved, moment, transport)).await?,
+            Progress::NotBegun | Progress::Audited => {
+                Box::pin(self.execute_and_await_revoked(args, resolved, moment, transport)).await?
+            }
             Progress::Stopped { start, revealed, ran: Ok(flow) } => (start, revealed, flow),
             Progress::Stopped { mut start, revealed, ran: Err(ran) } => {
                 let resolved = resolved.as_ref().expect("only a known command has run");
@@ -202,6 +220,9 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<Option<End>, End> {
+        if matches!(progress, Progress::Audited) {
+            return self.finish_audited(args, resolved, moment, transport).await;
+        }
         let Some((mut start, revealed, flow)) = self.run_to_flow(progress, &args, resolved, moment, transport).await?
         else {
             return Ok(None);
@@ -273,6 +294,7 @@ impl Executor {
             }
             Flow::Begun(_) => unreachable!("a reply in slices was completed above"),
         };
+        self.note_audited_reply(start);
         if self.must_reach_level(start) {
             let since_ns = env::monotonic_ns();
             Box::pin(self.reach_level(start, revealed, transport)).await?;
@@ -858,6 +880,7 @@ impl Executor {
 
     /// Appends an error to the replies.
     pub(crate) fn reply_error(&mut self, message: &str) {
+        self.command.changes.iter_mut().for_each(|pending| pending.note_error(message));
         Reply::new(&mut self.out, self.session.protocol).error(message);
     }
 }

@@ -6,7 +6,7 @@ use super::Executor;
 use super::observe::NestedObserver;
 use super::participant::{Stop, check_commands};
 use base::TimeMs;
-use engine::nested::{Inner, Observer};
+use engine::nested::{Inner, Observer, ScriptChange};
 use engine::run::{Engine, Moment, Resolved};
 use engine::runner::{Mode, Runner, Work};
 use engine::transaction::Transaction;
@@ -49,6 +49,13 @@ impl Observer for KeyObserver<'_> {
 
     fn relay(&self, call: &mut Call<'_>, resolved: Resolved) -> Option<Result<Flow, Error>> {
         self.speculation.run(call, resolved)
+    }
+
+    fn audited(&self, change: &ScriptChange) {
+        // After a guess, the script runs again.
+        if !self.speculation.has_guessed() {
+            self.inner.audited(change);
+        }
     }
 
     fn ran(&self, inner: &Inner<'_>) {

@@ -9,14 +9,16 @@
 //!
 //! Deliberately not here: where commands run (`mode.rs`), and what commands can see and change ([`engine::Session`]).
 
+use super::audit::PendingChanges;
 use super::observe::Admission;
 use super::quotas::Throttled;
 use super::redo::RedoList;
+use crate::audit::AuditedRequest;
 use crate::shards::remote_clients::RemoteClient;
 use clients::statistics::Timer;
 use journal::Position;
 use node::cluster::LeaderEpoch;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// What a command does that CLIENT PAUSE holds back.
@@ -42,6 +44,8 @@ pub(crate) struct PerConnection {
     pub(super) remote: Option<Arc<RemoteClient>>,
     /// The client has closed its connection during a long wait. No further command runs.
     pub(super) is_abandoned: bool,
+    /// The administrative request for which it runs commands, while there is one.
+    pub(super) audited_request: Weak<AuditedRequest>,
 }
 
 /// What concerns the replies that are not sent yet.
@@ -106,4 +110,6 @@ pub(crate) struct PerCommand {
     pub(super) has_written: bool,
     /// Set if a quota of the user delays or refuses it.
     pub(super) throttled: Option<Box<Throttled>>,
+    /// Set if it is logged with its author.
+    pub(super) changes: Option<Box<PendingChanges>>,
 }

@@ -14,12 +14,13 @@
 //!
 //! Listings and totals include only what the user may see (`api_amqp::access`, `tags.rs`). `listing.rs` filters and paginates them.
 //! `shards.rs` asks the shards of detached databases. `native.rs` offers some of this in `/v1`. `startup.rs` imports
-//! the file of `amqp-definitions`.
+//! the file of `amqp-definitions`. `audit.rs` logs the authors of administrative requests.
 //!
 //! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`, `vhosts.rs`), and `message_stats` (`rates.rs`).
 //!
 //! Source: RabbitMQ's description of its HTTP API, and the responses of 3.10.8.
 
+mod audit;
 mod clients;
 mod definitions;
 mod health;
@@ -41,6 +42,7 @@ pub use self::messages::describe_envelope;
 pub use self::shards::ShardManagement;
 pub use self::startup::{StartupDefinitions, UnusableDefinitions};
 
+use self::audit::Audit;
 use self::clients::connections;
 use self::health::own_node;
 use self::write::Changed;
@@ -173,27 +175,37 @@ fn only_reads(request: &Request<'_>) -> bool {
 /// # Errors
 /// A command returned an error reply, or the connection must close.
 pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
-    let (request, broker, segments) = (http.request, http.broker, segments_of(http.request));
+    let segments = segments_of(http.request);
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let audit = Audit::begin(http, &segments);
+    let answered = answer_request(http, &segments).await;
+    if let Some(audit) = audit {
+        audit.end(&answered);
+    }
+    respond(http, answered?);
+    Ok(())
+}
+
+async fn answer_request(http: &mut RequestContext<'_>, segments: &[&str]) -> Result<Answer, CallError> {
+    let (request, broker) = (http.request, http.broker);
     let is_strict = tags::are_binding(http.executor);
     if is_strict
         && let Some(reason) = tags::refusal(
             &mut Context { request, executor: &mut *http.executor, broker, body: &[], login: "" },
-            &segments,
+            segments,
         )
     {
-        respond(http, Answer::error(401, "not_authorised", reason));
-        return Ok(());
+        return Ok(Answer::error(401, "not_authorised", reason));
     }
-    if let ["health", "checks", check @ ..] = &segments[..] {
-        let answer =
-            if only_reads(request) { health::check(http.executor.server(), check) } else { answer_of(Ok(None))? };
-        respond(http, answer);
-        return Ok(());
+    if let ["health", "checks", check @ ..] = segments {
+        return Ok(if only_reads(request) {
+            health::check(http.executor.server(), check)
+        } else {
+            answer_of(Ok(None))?
+        });
     }
     if !broker.load().await {
-        respond(http, Answer::unavailable("another node leads"));
-        return Ok(());
+        return Ok(Answer::unavailable("another node leads"));
     }
     let login = match request.header("authorization").and_then(credentials) {
         Some((name, _)) => text(&name),
@@ -202,14 +214,14 @@ pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
     http.executor.pin_to_shard();
     let ctx =
         &mut Context { request, executor: &mut *http.executor, broker, body: http.arguments.body(), login: &login };
-    let mut answer = answer(ctx, &segments).await?;
+    let mut answer = answer(ctx, segments).await?;
     // Only this shard can change users. The virtual host may have been in another.
-    if let (Method::Delete, ["vhosts", name], 204) = (request.method, &segments[..], answer.status) {
+    if let (Method::Delete, ["vhosts", name], 204) = (request.method, segments, answer.status) {
         Box::pin(users::forget_vhost(ctx, name)).await?;
         // Only now, or the permissions for a new virtual host with this name could be removed, too.
         ctx.broker.await_closed_connections(name.as_bytes()).await;
     }
-    if let (Method::Put, ["vhosts", name], 201) = (request.method, &segments[..], answer.status) {
+    if let (Method::Put, ["vhosts", name], 201) = (request.method, segments, answer.status) {
         Box::pin(users::grant_to_creator(ctx, name)).await?;
     }
     if let Some(items) = answer.body.as_array_mut().filter(|_| only_reads(request)) {
@@ -221,8 +233,7 @@ pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
     if is_strict && answer.status == 403 {
         answer.status = 401;
     }
-    respond(http, answer);
-    Ok(())
+    Ok(answer)
 }
 
 /// Answers a request from the virtual hosts of all shards.

@@ -36,7 +36,7 @@ pub async fn administer(ctx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Cal
     {
         return ctx.executor.call(args).await.map(drop);
     }
-    let mut executor = Executor::privileged(ctx.executor.server(), DbId(0)).pinned();
+    let mut executor = Executor::privileged(ctx.executor.server(), DbId(0)).pinned().audited_as(ctx.executor);
     executor.call(args).await?;
     ctx.executor.depend_on(executor.commit_token());
     Ok(())

@@ -218,6 +218,8 @@ impl Operation {
 pub struct AdminRoute {
     api: Arc<Api>,
     operation: Operation,
+    /// The name of the operation in the path.
+    endpoint: String,
 }
 
 impl AdminRoute {
@@ -227,7 +229,8 @@ impl AdminRoute {
         // The holder of a presigned URL for an object chooses the user agent.
         let is_presigned = Signing::noted_in(&parts.extensions).is_presigned();
         let is_admin = (is_from_madmin(parts) && !is_presigned) || lacks_minio_bucket(api).await;
-        is_admin.then(|| AdminRoute { api: Arc::clone(api), operation })
+        let endpoint = endpoint(parts).filter(|_| is_admin)?.to_owned();
+        Some(AdminRoute { api: Arc::clone(api), operation, endpoint })
     }
 
     /// Returns [`AdminRequest::has_action`].
@@ -268,6 +271,9 @@ impl AdminRoute {
             return Err(s3_error!(AccessDenied, "a version 2 URL does not sign the parameters of the admin API"));
         }
         let query = Query::of(&request.uri)?;
+        if request.method != Method::GET {
+            self.api.audit_admin_request(&self.endpoint, &query).await;
+        }
         let has_action = self.authorize(&request, &query).await?;
         let body = request.input.store_all_limited(BODY_BYTES_MAX).await;
         let body = body.map_err(|error| s3_error!(InvalidRequest, "the body cannot be read: {error}"))?;

@@ -17,6 +17,7 @@ impl Executor {
         let (client, mut session) =
             (server.clients.unregistered_at(id, self.client.address()), Session::new(id, server.host().users()));
         session.s3_request.clone_from(&self.session.s3_request);
+        session.protocol_name = self.session.protocol_name;
         session.is_secure = self.session.is_secure;
         let mut executor = Executor::with(server, client, session, self.origin);
         executor.set_calls_leader(true);

@@ -67,6 +67,7 @@ impl TableIds {
 /// Handles a request.
 pub(super) fn handle(ctx: &mut HustContext<'_>) {
     if !may(ctx.executor.session(), &[b"CONFIG", b"SET", b"hustdb-ha-key", b""]) {
+        log(ctx, 401);
         unauthorized(ctx.response);
         return;
     }
@@ -93,13 +94,24 @@ pub(super) fn handle(ctx: &mut HustContext<'_>) {
     }
     let is_valid = id.is_none_or(|id| parse_u64(id).is_some_and(|id| shared.table_ids.redeem(id)));
     if !is_valid || ctx.arguments.body().is_empty() {
+        log(ctx, BAD_REQUEST);
         ctx.response.status(BAD_REQUEST);
     } else if let Err(code) = replace(&server, shared, ctx.arguments.body()) {
+        log(ctx, BAD_REQUEST);
         ctx.response.status(BAD_REQUEST).header("ErrorCode", code);
         if memchr::memmem::find(ctx.arguments.body(), b"\"increase\"").is_some() {
             super::respond(ctx, NO_INCREASE);
         }
+    } else {
+        log(ctx, 200);
     }
+}
+
+/// Logs the author of a request.
+fn log(ctx: &mut HustContext<'_>, status: u16) {
+    let session = ctx.executor.session();
+    let user = session.is_authenticated.then(|| Arc::clone(&session.user));
+    ctx.executor.audit_request("http", user.as_ref(), "set_table", &[]).log(Some(status));
 }
 
 /// Stores a table and uses it from now on.
