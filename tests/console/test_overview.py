@@ -1,12 +1,13 @@
 """The overview's figures, and where the console says that data is."""
 
+import contextlib
 import re
 import time
 
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Browser, Route, expect
 
-from tests.harness import wait_until
+from tests.harness import Cluster, wait_until
 from tests.harness.console import Console
 
 pytestmark = pytest.mark.long
@@ -86,3 +87,74 @@ def test_keys_that_have_left_memory_are_counted(console: Console) -> None:
         wait_until(lambda: int(server.info("memory")["larder_cold_keys"]), "keys have left memory")
         expect(storage.locator("dl > div", has_text="Only on disk")).to_contain_text(re.compile(r"[\d,]+ idle keys"))
         expect(storage).not_to_contain_text("All keys")
+
+
+def test_a_follower_shows_the_cluster_and_the_commands_that_pass_through_it(cluster: Cluster, browser: Browser) -> None:
+    follower, leader = cluster.follower(), cluster.leader()
+    other = next(node for node in cluster.nodes if node not in (follower, leader))
+    with contextlib.closing(Console(follower, browser)) as console, console.page() as page:
+        section = page.get_by_role("region", name="The whole cluster")
+        rows = {node: section.get_by_role("row", name=f"Node {cluster.member_id(node)} ") for node in cluster.nodes}
+        expect(rows[leader]).to_contain_text("leader")
+        figures = [
+            page.get_by_role("region", name="Commands per second").locator(".figure strong"),
+            rows[follower].get_by_role("cell").nth(1),
+            rows[leader].get_by_role("cell").first,
+            section.get_by_role("row", name="Total").get_by_role("cell").first,
+        ]
+
+        def shows_the_load() -> bool:
+            with follower.connect() as client:
+                client.pipeline([["INCR", "counter"]] * 100)
+            # The console's own commands are fewer than 10 a second.
+            return all(re.match(r"[\d,]{2}", figure.text_content() or "") for figure in figures)
+
+        wait_until(shows_the_load, "the chart, the follower, the leader and the total show the commands")
+        assert rows[leader].get_by_role("cell").nth(1).text_content() == "0.0"
+        number = cluster.member_id(other)
+        other.kill()
+        expect(section).to_contain_text(f"Node {number} has sent no figures", timeout=30_000)
+
+
+def test_a_standby_shows_its_role_and_lag(console: Console) -> None:
+    fields = {"site_role": "primary"}
+
+    def add_fields(route: Route) -> None:
+        body = route.fetch().json()
+        for reply in body["results"]:
+            if isinstance(reply.get("result"), str) and "# Replication" in reply["result"]:
+                reply["result"] += "".join(f"{name}:{value}\r\n" for name, value in fields.items())
+        route.fulfill(json=body)
+
+    with console.page("commands", timezone_id="UTC") as page:
+        page.route("**/v1/batch*", add_fields)
+        console.show(page, "")
+        site = page.get_by_role("group", name="Role of the site")
+        expect(page.get_by_text("The server has 0 keys.")).to_be_visible()
+        expect(site).to_be_hidden()
+        expect(page.get_by_role("region", name="The whole cluster")).to_be_hidden()
+        fields.update(site_role="standby", standby_time_ms="1700000000000", standby_lag_ms="1500", standby_error="")
+        expect(site).to_contain_text("1.5 seconds behind its primary. It has all writes up to 14 Nov 2023, 22:13.")
+        expect(site.locator(".wrong")).to_be_hidden()
+        fields.update(standby_error="chunk 7: it is damaged")
+        expect(site.locator(".wrong")).to_have_text("The standby cannot follow its primary: chunk 7: it is damaged")
+        fields.update(site_role="fenced", standby_error="")
+        expect(site).to_contain_text("This site is fenced")
+        page.unroute_all(behavior="ignoreErrors")
+
+
+def test_a_phone_shows_all_pages_of_the_menu(console: Console) -> None:
+    with console.page(viewport={"width": 320, "height": 640}) as page:
+        links = page.get_by_role("navigation", name="Pages").get_by_role("link")
+        expect(links).to_have_count(11)
+        for link in links.all():
+            expect(link).to_be_in_viewport(ratio=1)
+
+
+def test_types_of_modules_have_plain_names(console: Console) -> None:
+    console.server.call("BF.ADD", "seen", "a")
+    console.server.call("JSON.SET", "document", "$", "{}")
+    with console.page("keys//seen") as page:
+        expect(page.get_by_role("row", name="seen Bloom filter")).to_be_visible()
+        expect(page.get_by_role("row", name="document JSON")).to_be_visible()
+        expect(page.locator(".detail .tag")).to_have_text("Bloom filter")

@@ -151,6 +151,7 @@ pub(crate) fn answer(
             Kind::Lease => crate::blobs::lessor::answer(&coordinator, &body).await.map_err(malformed),
             Kind::Message => Ok(crate::shards::protocols::deliver(&coordinator.server, &body).await),
             Kind::Health => Ok(coordinator.server.operations().health_report(&coordinator.server)),
+            Kind::Sample => Ok(service::stats::nodes::answer(&coordinator.server)),
             Kind::Ping => Ok(Vec::new()),
             Kind::Departure => Ok(crate::admin::departure::answer(&coordinator.server).await),
             Kind::Stopping => Ok(forwarding::stop::answer(&coordinator.server, &body)),

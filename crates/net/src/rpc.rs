@@ -89,13 +89,15 @@ crate::tags! {
         Stopping = 61,
         /// The receiver is about to be removed (`admin::departure`).
         Departure = 64,
+        /// Asks for the node's latest sample of its load (`stats::nodes`). The answer of an earlier release is empty.
+        Sample = 80,
     }
 }
 
 impl Kind {
     /// Whether it is sent on the connection for bulk data.
     fn is_bulk(self) -> bool {
-        !matches!(self, Kind::Report | Kind::Step | Kind::Pin | Kind::Health | Kind::Ticket | Kind::Ping)
+        !matches!(self, Kind::Report | Kind::Step | Kind::Pin | Kind::Health | Kind::Ticket | Kind::Ping | Kind::Sample)
     }
 }
 

@@ -23,6 +23,8 @@ pub enum Counter {
     OutputLimitReached,
     /// Error replies.
     Errors,
+    /// Commands of this node's clients that another node has answered in calls.
+    Forwarded,
     /// Key lookups of reads that found the key.
     Hits,
     /// Key lookups of reads that did not.

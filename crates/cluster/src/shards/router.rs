@@ -11,6 +11,7 @@ use engine::shards::ShardsView;
 use engine::waiting::ClientNode;
 use keyspace::shard::stats::{DbStats, KeyspaceStats};
 use net::future::BoxFuture;
+use net::rpc::Kind;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure};
 use service::Server;
@@ -89,6 +90,10 @@ impl Router for ShardManager {
 
     fn leader_of(&self, shard: u32) -> Option<NodeId> {
         ShardManager::leader_of(self, shard)
+    }
+
+    fn ask_for_sample(&self, node: NodeId) -> BoxFuture<'_, Option<Vec<u8>>> {
+        Box::pin(async move { self.ask(node, Kind::Sample, Vec::new()).await.ok() })
     }
 
     fn is_majority(&self, shard: u32, follower_count: usize) -> bool {

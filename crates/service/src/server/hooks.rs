@@ -130,6 +130,9 @@ pub trait Router: Send + Sync {
     /// The node that leads a shard, as far as this one knows.
     fn leader_of(&self, shard: u32) -> Option<NodeId>;
 
+    /// Asks a member for its latest sample (`stats/nodes.rs`). `None` if it cannot be reached.
+    fn ask_for_sample(&self, node: NodeId) -> BoxFuture<'_, Option<Vec<u8>>>;
+
     /// Whether a shard's leader and any `follower_count` other replicas include a majority of its voters.
     fn is_majority(&self, shard: u32, follower_count: usize) -> bool;
 

@@ -3,14 +3,16 @@
 //! The console draws it, so its charts are filled as soon as it opens. One line is one sample:
 //!
 //! ```text
-//! sample_1798055964871:commands=712.4,p50=3.072,p99=49.152,memory=1012736,disk=32768,clients=3
+//! sample_1798055964871:commands=712.4,p50=3.072,p99=49.152,forwarded=0.0,memory=1012736,disk=32768,clients=3
 //!        Unix time, ms  in a second    microseconds of the commands since the sample before; nothing if there were none
 //! ```
+//! `forwarded` is the commands a second that other nodes have run for the clients of this one.
 //!
 //! Deliberately not here: anything that a monitoring system needs. That has the counters in the metrics, and keeps them.
 
 use crate::{Process, Server};
 use clients::distribution::{BUCKET_COUNT, percentile_ns};
+use clients::statistics::Counter;
 use engine::host::Host;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -43,16 +45,18 @@ struct Samples {
 struct Counted {
     at_ns: u64,
     buckets: Vec<u64>,
+    forwarded_count: u64,
 }
 
 impl History {
     /// Takes a sample.
     pub(crate) fn add(&self, host: &Server) {
         let mut buckets = vec![0; BUCKET_COUNT];
-        for command in host.statistics.ever().commands.iter().flatten() {
+        let totals = host.statistics.ever();
+        for command in totals.commands.iter().flatten() {
             buckets.iter_mut().zip(&command.buckets).for_each(|(sum, count)| *sum += count);
         }
-        let now = Counted { at_ns: env::monotonic_ns(), buckets };
+        let now = Counted { at_ns: env::monotonic_ns(), buckets, forwarded_count: totals.counter(Counter::Forwarded) };
         let used_bytes = host.node.keyspace.stats(host.node.moment().now).used_bytes;
         let (used_bytes, _) = host.shards().memory_bytes(&host.node, used_bytes);
         let disk_bytes: u64 = host.shards().segment_sizes(&host.node).iter().sum();
@@ -66,6 +70,11 @@ impl History {
             }
             samples.lines.push_back(line);
         }
+    }
+
+    /// The figures of the last sample, without its time.
+    pub(super) fn latest(&self) -> Option<String> {
+        Some(self.0.lock().lines.back()?.split_once(':')?.1.trim_end().to_owned())
     }
 
     /// Appends all samples, the oldest first.
@@ -84,11 +93,13 @@ fn rates(before: &Counted, now: &Counted) -> String {
         // Writing to a string cannot fail.
         let _ = write!(text, "p50={:.3},p99={:.3},", us(50.0), us(99.0));
     }
+    _ = write!(text, "forwarded={:.1},", (now.forwarded_count - before.forwarded_count) as f64 / seconds);
     text
 }
 
 /// Takes samples for as long as the server runs.
 pub async fn record(server: Arc<Server>) {
+    net::tasks::spawn(super::nodes::fetch_on_demand(Arc::clone(&server)));
     loop {
         server.process.history().add(&server);
         tokio::time::sleep(INTERVAL).await;
@@ -105,9 +116,9 @@ mod tests {
         let counted = |seconds: u64, calls: u64| {
             let mut buckets = vec![0; BUCKET_COUNT];
             buckets[bucket_of(2_000)] = calls;
-            Counted { at_ns: seconds * 1_000_000_000, buckets }
+            Counted { at_ns: seconds * 1_000_000_000, buckets, forwarded_count: calls / 2 }
         };
-        assert_eq!(rates(&counted(1, 10), &counted(6, 110)), "commands=20.0,p50=2.048,p99=2.048,");
-        assert_eq!(rates(&counted(1, 10), &counted(6, 10)), "commands=0.0,");
+        assert_eq!(rates(&counted(1, 10), &counted(6, 110)), "commands=20.0,p50=2.048,p99=2.048,forwarded=10.0,");
+        assert_eq!(rates(&counted(1, 10), &counted(6, 10)), "commands=0.0,forwarded=0.0,");
     }
 }

@@ -34,7 +34,7 @@ struct Section {
 }
 
 /// The sections, in the order in which they appear.
-static SECTIONS: [Section; 14] = [
+static SECTIONS: [Section; 15] = [
     Section { name: "Server", is_default: true, write: server },
     Section { name: "Clients", is_default: true, write: clients },
     Section { name: "Memory", is_default: true, write: memory },
@@ -49,17 +49,19 @@ static SECTIONS: [Section; 14] = [
     Section { name: "Cluster", is_default: true, write: cluster },
     Section { name: "Keyspace", is_default: true, write: keyspace },
     Section { name: HISTORY, is_default: false, write: |ctx, out| ctx.host.process.history().write(out) },
+    Section { name: NODES, is_default: false, write: |ctx, out| super::nodes::write(ctx.host, out) },
 ];
 
-/// The samples of the last minutes, see `history.rs`. The only section that `all` leaves out: it is as long as the others
-/// together.
+/// The samples of the last minutes, see `history.rs`. `all` leaves it out, because it is as long as the others together.
 const HISTORY: &str = "History";
+/// The load of each member, see `nodes.rs`. `all` leaves it out, because it makes this node ask the others.
+const NODES: &str = "Nodes";
 
 impl Section {
     fn is_wanted(&self, asked: &[&[u8]]) -> bool {
         let is = |word: &str| asked.iter().any(|name| name.eq_ignore_ascii_case(word.as_bytes()));
         let is_default = asked.is_empty() || is("default");
-        let is_all = (is("all") || is("everything")) && self.name != HISTORY;
+        let is_all = (is("all") || is("everything")) && ![HISTORY, NODES].contains(&self.name);
         (is_default && self.is_default) || is_all || is(self.name)
     }
 }
@@ -328,6 +330,7 @@ fn stats(ctx: &InfoContext<'_>, out: &mut String) {
     fields! { out,
         "total_connections_received": totals.counter(Counter::Connections),
         "total_commands_processed": totals.calls(),
+        "larder_commands_forwarded": totals.counter(Counter::Forwarded),
         "instantaneous_ops_per_sec": rates.commands.round(),
         "total_net_input_bytes": clients.received_bytes,
         "total_net_output_bytes": clients.sent_bytes,
@@ -568,7 +571,7 @@ mod tests {
     fn sections_are_chosen_by_name_default_or_all() {
         assert_eq!(wanted(&[]), wanted(&[b"DEFAULT"]));
         assert!(!wanted(&[]).contains(&"Commandstats"));
-        assert_eq!(wanted(&[b"all"]).len(), SECTIONS.len() - 1);
+        assert_eq!(wanted(&[b"all"]).len(), SECTIONS.len() - 2);
         assert_eq!(wanted(&[b"history"]), [HISTORY]);
         assert_eq!(wanted(&[b"cpu", b"commandSTATS", b"sentinel"]), ["CPU", "Commandstats"]);
         assert_eq!(wanted(&[b"sentinel"]).len(), 0);

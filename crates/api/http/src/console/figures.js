@@ -10,7 +10,7 @@ const MEASURED = 20;
 export const samples = [];
 let last = null;
 
-const SECTIONS = ["server", "clients", "memory", "persistence", "stats", "replication", "errorstats", "cluster", "keyspace", "commandstats"];
+const SECTIONS = ["server", "clients", "memory", "persistence", "stats", "replication", "errorstats", "cluster", "keyspace", "commandstats", "nodes"];
 
 /** Takes a sample. Returns the fields of INFO, and what each command did since the sample before. */
 export async function measure() {
@@ -20,7 +20,7 @@ export async function measure() {
   const time = Date.now();
   const fields = fieldsOf(info);
   const buckets = histogram instanceof ServerError ? {} : histogram;
-  const now = { time, run: fields.run_id, calls: Number(fields.total_commands_processed), buckets, commands: commandsOf(fields) };
+  const now = { time, run: fields.run_id, calls: Number(fields.total_commands_processed), forwarded: Number(fields.larder_commands_forwarded ?? 0), buckets, commands: commandsOf(fields) };
   // A restart sets all counters to zero.
   if (isFirst) samples.push(...past(fields));
   const before = last !== null && last.run === now.run && last.calls <= now.calls && time - last.time < 60000 ? last : null;
@@ -28,8 +28,8 @@ export async function measure() {
   const seconds = before && (time - before.time) / 1000;
   const sample = {
     time,
-    // The console's own commands do not count.
-    requests: before && Math.max(0, now.calls - before.calls - 2 - (healthCalls(now) - healthCalls(before))) / seconds,
+    // The console's own commands do not count. Those that pass through this node to a leader do.
+    requests: before && (Math.max(0, now.calls - before.calls - 2 - (healthCalls(now) - healthCalls(before))) + Math.max(0, now.forwarded - before.forwarded)) / seconds,
     ...(before && percentiles(before.buckets, buckets)),
     memory: Number(fields.used_memory),
     disk: Number(fields.aof_current_size),
@@ -56,9 +56,9 @@ const healthCalls = (measured) => measured.commands.get("health")?.calls ?? 0;
 function past(fields) {
   const lines = Object.entries(fields).filter(([name]) => name.startsWith("sample_"));
   return lines.map(([name, text]) => {
-    const { commands, p50, p99, memory, disk, clients } = partsOf(text);
+    const { commands, forwarded = 0, p50, p99, memory, disk, clients } = partsOf(text);
     const number = (value) => (value === undefined ? null : Number(value));
-    return { time: Number(name.slice(7)), requests: Number(commands), half: number(p50), most: number(p99), memory: Number(memory), disk: Number(disk), clients: Number(clients) };
+    return { time: Number(name.slice(7)), requests: Number(commands) + Number(forwarded), half: number(p50), most: number(p99), memory: Number(memory), disk: Number(disk), clients: Number(clients) };
   });
 }
 

@@ -57,6 +57,12 @@ export function moment(milliseconds) {
   return date.toLocaleString("en-GB", isToday ? { timeStyle: "medium" } : { dateStyle: "medium", timeStyle: "short" });
 }
 
+/** The types whose names in TYPE are those of Redis modules. */
+const MODULE_TYPES = new Map([["MBbloom--", "Bloom filter"], ["ReJSON-RL", "JSON"]]);
+
+/** The name of a type for people, from the reply to TYPE. */
+export const typeName = (type) => MODULE_TYPES.get(type) ?? type;
+
 // In the API, an argument or value is a string, or {base64: "…"} if its bytes are not text.
 
 /** A value as text. Bytes that are not text, and characters that cannot be seen, become \xNN. */

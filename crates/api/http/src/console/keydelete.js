@@ -2,7 +2,7 @@
 
 import { fill, h, notice, setText } from "./dom.js";
 import { labeled, showForm, textInput } from "./form.js";
-import { count, pathOf, show, some } from "./format.js";
+import { count, pathOf, show, some, typeName } from "./format.js";
 import { editableName, parseName } from "./names.js";
 import { all, run, selected, ServerError } from "./server.js";
 
@@ -108,6 +108,6 @@ export async function deleteMatching(suggested, type, changed) {
   }
 
   setPreview([]);
-  const note = `Must match the whole name. Applies to ${type ? `keys of the type ${type}` : "all types, including queues,"} in database ${selected.db}.`;
+  const note = `Must match the whole name. Applies to ${type ? `keys of the type ${typeName(type)}` : "all types, including queues,"} in database ${selected.db}.`;
   await showForm({ title: "Delete keys", action: accept, body: [labeled("Pattern", pattern, note), state, names], submit });
 }

@@ -5,7 +5,7 @@
 import { button, empty, fill, h, list, setText } from "./dom.js";
 import { continueSearch, largest, levelOf, patternOf, search, drawShares } from "./finder.js";
 import { actionButton, explain, messageOf } from "./form.js";
-import { about, pathOf, show, size, some, time, decodePath } from "./format.js";
+import { about, pathOf, show, size, some, time, typeName, decodePath } from "./format.js";
 import { createKey } from "./keycreate.js";
 import { deleteMatching } from "./keydelete.js";
 import { editableName, parseName, prefixPattern, searchPattern } from "./names.js";
@@ -179,7 +179,7 @@ export async function keys(element, parts, signal) {
     const row = h("tr", {}, h("th", { scope: "row" }, link), h("td", {}, type), h("td", { class: "number" }, bytes, spilled), ttl);
     row.update = (now) => {
       link.href = `#/keys/${place}/${pathOf(now.name)}`;
-      setText(type, now.type || "…");
+      setText(type, typeName(now.type) || "…");
       setText(bytes, now.bytes > 0 ? size(now.bytes) : "");
       setText(spilled, now.spilled > 0 ? `${size(now.spilled)} on disk` : "");
       setText(ttl, now.ttl > 0 ? time(now.ttl / 1000) : "");

@@ -11,7 +11,7 @@
 //   pubsub.js    channels and messages         users.js     users and permissions
 //   slow.js      reasons of slow commands      used.js      hot keys, memory by prefix
 //   shards.js    shards on the Nodes page      quotas.js    quotas
-//   storage.js   memory and disk
+//   storage.js   memory and disk               cluster.js   the load of all nodes, a standby's lag
 //
 // An address is #/page/part/part. Each page is a function that receives its element, the parts and a signal that ends
 // what it has begun.
@@ -76,7 +76,7 @@ async function open() {
   [shown, move] = [show, null];
   const { signal } = page;
   links.forEach((link, at) => (at === index ? link.setAttribute("aria-current", "page") : link.removeAttribute("aria-current")));
-  links[index].scrollIntoView({ block: "nearest", inline: "center" });
+  links[index].scrollIntoView({ block: "nearest" });
   document.title = `${name} · Larder`;
   // The old page stays until the new one has something to show, so nothing flickers.
   const element = h("div", { class: `page ${path || "overview"}` });

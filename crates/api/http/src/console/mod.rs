@@ -56,7 +56,7 @@ static FILES: &[File] = files! {
         "groups.js" "pubsub.js" "users.js" "userform.js" "documents.js"
         "value.js" "text.js" "terminal.js" "queues.js" "blobs.js" "nodes.js" "activity.js" "slow.js" "used.js"
         "shards.js" "quotas.js" "queue_state.js" "storage.js" "json_tree.js" "quota_form.js" "bucket_settings.js"
-        "bucket_document.js" "bucket_policy.js" "bucket_lifecycle.js" "blob_history.js";
+        "bucket_document.js" "bucket_policy.js" "bucket_lifecycle.js" "blob_history.js" "cluster.js";
     "text/javascript; charset=utf-8": "findings.js" "health.js" "vendor/uPlot.iife.min.js";
     "text/css; charset=utf-8": "style.css" "vendor/uPlot.min.css";
     "image/svg+xml": "icon.svg";

@@ -1,6 +1,7 @@
 // The overview: what needs attention, charts, the commands that take the most time, and what fills the memory.
 
 import { chart } from "./chart.js";
+import { clusterSection, siteNotice } from "./cluster.js";
 import { every, fill, h, list, setText } from "./dom.js";
 import { measure, recoverySentence, samples } from "./figures.js";
 import { about, count, duration, size, some, time } from "./format.js";
@@ -43,6 +44,7 @@ const FIGURES_WAIT_MS = 500;
 export async function overview(element, _, signal) {
   const charts = CHARTS.map((one) => chart(one, signal));
   const storage = storageSection();
+  const [cluster, site] = [clusterSection(), siteNotice()];
   const summary = h("h1", {});
   const details = h("p", { class: "details" });
   const [unknown, findings] = [h("p", { class: "wrong" }), findingList()];
@@ -50,11 +52,12 @@ export async function overview(element, _, signal) {
   const nodeName = h("h2");
   const busy = h("tbody");
   const memory = h("tbody");
-  const noneBusy = h("p", { class: "soft" }, "No commands are running.");
+  const noneBusy = h("p", { class: "soft" }, "No commands are running on this server.");
   const stored = h("div", { class: "shelf" });
   const fills = h("section", { hidden: true }, h("h2", {}, "Memory by prefix"), h("p", { class: "soft" }, "Keys grouped by name prefix."), stored);
 
   const figures = h("div", { class: "page" },
+    cluster.element,
     h("section", {}, nodeName, node),
     h("div", { class: "charts" }, charts.map((one) => one.element)),
     storage.element,
@@ -67,7 +70,7 @@ export async function overview(element, _, signal) {
     h("section", {}, h("h2", {}, "Memory by use"),
       h("table", { class: "memory" }, h("thead", {}, h("tr", {},
         h("th", {}, "Use"), h("th", { class: "number" }, "Size"), h("th", { class: "number" }, "Limit"), h("th", { class: "number" }, "Refused"))), memory)));
-  fill(element, h("header", {}, summary, unknown, details, backups, findings.element), figures);
+  fill(element, h("header", {}, summary, unknown, site.element, details, backups, findings.element), figures);
 
   let [report, hints] = [null, []];
   function drawFindings() {
@@ -89,6 +92,8 @@ export async function overview(element, _, signal) {
     if (!fields) return;
     for (const one of charts) one.draw(samples);
     storage.draw(fields);
+    cluster.draw(fields);
+    site.draw(fields);
     setText(details, keysSentence(fields, (await currentHealth()).member !== null));
     setText(backups, recoverySentence(fields));
     setText(node, nodeSentence(fields));

@@ -7,7 +7,7 @@ import { bloomFilter, jsonDocument } from "./documents.js";
 import { showDialog, button, confirmAction, empty, every, fill, h, notice } from "./dom.js";
 import { searchElements } from "./elementsearch.js";
 import { actionButton, explain, messageOf, textInput } from "./form.js";
-import { bytesOf, count, hex, pathOf, show, size, some, time, fromBytes } from "./format.js";
+import { bytesOf, count, hex, pathOf, show, size, some, time, typeName, fromBytes } from "./format.js";
 import { consumerGroups } from "./groups.js";
 import { jsonTree } from "./json_tree.js";
 import { renameKey } from "./keycreate.js";
@@ -103,7 +103,7 @@ export async function value(element, key, { back, signal: opened, changed, view 
   const [mayDelete, mayExpire, mayRename] = await may([["DEL", key], ["PEXPIRE", key, 1], ["RENAMENX", key, key]]);
   if (signal.aborted) return;
   const stale = h("p", { class: "stale", role: "status", hidden: true }, "Another client changed this key. ", button("Show the new value", again));
-  const facts = [h("span", { class: "tag" }, type), !(bytes instanceof ServerError) && `${size(bytes)} of memory`, h("span", {}, ttl > 0 ? `expires in ${time(ttl / 1000)}` : "never expires")];
+  const facts = [h("span", { class: "tag" }, typeName(type)), !(bytes instanceof ServerError) && `${size(bytes)} of memory`, h("span", {}, ttl > 0 ? `expires in ${time(ttl / 1000)}` : "never expires")];
   const content = h("div", { class: "content" });
   const reopen = { again, key, version, signal, view };
   fill(element, closing, title, h("p", { class: "facts" }, facts),

@@ -7,6 +7,7 @@ use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
 use clients::Client;
 use clients::sent_writes::SentWrite;
+use clients::statistics::Counter;
 use engine::acl::Account;
 use engine::host::Unblock;
 use engine::level::Level;
@@ -393,6 +394,13 @@ impl Dispatcher<'_> {
             if is_cut_off {
                 return Err(end);
             }
+        }
+        let server = &self.executor.server;
+        if let Ok((node, answer)) = called
+            && self.executor.origin != Origin::Maintenance
+            && server.node.cluster.as_ref().is_some_and(|cluster| cluster.me().0 != *node)
+        {
+            server.statistics.count(Counter::Forwarded, answer.ends.len() as u64);
         }
         let Ok((node, Answer { version: Some(version), term, replies, .. })) = called else { return Ok(()) };
         if budget::UNCOUNTED_BYTES_MAX < replies.len() {
