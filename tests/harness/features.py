@@ -37,6 +37,7 @@ NAMES = [
     b"blob-versions",
     b"user-policies",
     b"service-accounts",
+    b"fences",
 ]
 
 

@@ -14,7 +14,7 @@ GENERATED = f"<!-- A test writes the rest of this page. To regenerate it:\n     
 ROW = re.compile(r'(?:by\(\s*"(\w+)",\s*)?(counter|gauge|histogram)\(\s*Metric::\w+,\s*"(\w+)",\s*"([^"]+)"')
 # A metric belongs to the first group whose pattern matches the start of its name.
 GROUPS = {
-    "Backups": "archive|backup",
+    "Backups": "archive|backup|standby",
     "Blobs": "blob",
     "Cluster": "cluster",
     "Commands and connections": "command|connections|network",

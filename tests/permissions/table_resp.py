@@ -153,6 +153,7 @@ TABLE = {
         HUSTDB|RESYNC 127.0.0.1:$port
     """,
     ADMIN_ONLY: """
+        !PROMOTE; !DEMOTE
         !RESTORE new 0 x; WATCH str; LEVEL ONE GET str; SORT otherlist BY nosort GET st*
         PFDEBUG|DECODE hll; PFDEBUG|ENCODING hll; PFDEBUG|GETREG hll; PFSELFTEST
         PUBLISH news x; SPUBLISH news x; SUBSCRIBE other news; SSUBSCRIBE news; PSUBSCRIBE *

@@ -7,6 +7,9 @@ use crate::kind::Choice;
 /// When an acknowledged write is on disk. The order is that of `SYNC_MODES`.
 pub const SYNC: &[Choice] = &[Choice::same("everysec"), Choice::same("always"), Choice { larder: "os", redis: "no" }];
 
+/// What a single node archives into a directory.
+pub const ARCHIVE_FORMATS: &[Choice] = &[Choice::same("segments"), Choice::same("log")];
+
 /// How records are compressed. The order is that of `journal::Codec`.
 pub const CODECS: &[Choice] = &[Choice::same("none"), Choice::same("lz4"), Choice::same("zstd")];
 

@@ -237,6 +237,26 @@ impl Settings {
         PathBuf::from(self.text(const { SettingId::of("archive") }))
     }
 
+    /// Whether a single node writes a log archive into a directory, too.
+    pub fn archives_log(&self) -> bool {
+        self.text(const { SettingId::of("archive-format") }) == "log"
+    }
+
+    /// The time after which new writes are archived.
+    pub fn archive_interval(&self) -> std::time::Duration {
+        std::time::Duration::from_secs(self.number(const { SettingId::of("archive-interval") }).unsigned_abs())
+    }
+
+    /// The archive that a standby follows.
+    pub fn standby_of(&self) -> Option<PathBuf> {
+        Some(self.text(const { SettingId::of("standby-of") })).filter(|place| !place.is_empty()).map(PathBuf::from)
+    }
+
+    /// The place from which an empty server is restored.
+    pub fn restore_from(&self) -> Option<PathBuf> {
+        Some(self.text(const { SettingId::of("restore-from") })).filter(|place| !place.is_empty()).map(PathBuf::from)
+    }
+
     /// The password of clients; `None` requires none.
     pub fn password(&self) -> Option<String> {
         Some(self.text(REQUIREPASS)).filter(|password| !password.is_empty())

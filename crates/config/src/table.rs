@@ -466,6 +466,25 @@ const NODE_SETTINGS: &[Setting] = &[
         ..BACKUP
     },
     Setting {
+        name: "archive-format",
+        kind: Kind::Choice(crate::choices::ARCHIVE_FORMATS),
+        default: "segments",
+        summary: "What a single node archives into a directory: `segments` are linked if possible, and a `log` can be followed by a standby. Clusters and buckets always have a log",
+        ..BACKUP
+    },
+    Setting {
+        name: "standby-of",
+        kind: Kind::Location,
+        summary: "Directory or `s3://BUCKET/PREFIX` with the archive of a primary. An empty server loads the newest backup from there, applies the archive and serves reads, until `larder promote`",
+        ..BACKUP
+    },
+    Setting {
+        name: "restore-from",
+        kind: Kind::Location,
+        summary: "Directory or `s3://BUCKET/PREFIX` from which the latest state is restored if the server, or its whole cluster, starts empty",
+        ..BACKUP
+    },
+    Setting {
         name: "archive-interval",
         kind: Kind::Integer { min: 1, max: 86_400 },
         default: "60",

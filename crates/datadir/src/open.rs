@@ -71,8 +71,11 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
     let options = Options { fatal, ..options(settings, memory) };
     let started = Instant::now();
     let log = ProgressLog { last: Mutex::new(started) };
-    let is_new = !data_dir::holds_data(&data_dir);
+    let (is_new, is_standby) = (!data_dir::holds_data(&data_dir), backup::standby::state::is_standby(&data_dir)?);
     let mut node = Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &log)?;
+    if is_standby {
+        node.begin_standby();
+    }
     node.set_compression(settings.compression());
     if let Err(error) = node.upgrade_at_start() {
         tracing::warn!(%error, "cannot upgrade the data directory; the next start tries again");

@@ -146,7 +146,7 @@ impl<'e> Runner<'e> {
             let may_yield = *may_yield;
             let yields =
                 move || may_yield && observer.resume_after_wait().inspect(|later| moment.set(*later)).is_none();
-            LockedPartitions::take_or_yield(keyspace, partitions, || session.needs(flags), yields)?
+            LockedPartitions::take_or_yield(keyspace, partitions, || session.needs_in(keyspace, flags), yields)?
         } else {
             LockedPartitions::take(keyspace, partitions)
         };

@@ -67,8 +67,8 @@ const _: () = assert!(3 * (journal::SEGMENT_BYTES_MAX / journal::HEAD_BYTES) as 
 #[derive(Clone, Copy, Debug)]
 pub enum Order<'v> {
     /// The journal of a standalone node. Batches up to the version in `checkpointed` are skipped. After that, versions
-    /// must be consecutive, except that a batch without effects may add a multiple of [`RESTART_GAP_STEP`], up to
-    /// [`RESTART_GAP`]. Anything else is an error, so a missing batch is noticed before such a gap, too.
+    /// must be consecutive, except that a batch without effects may add a multiple of [`RESTART_GAP_STEP`], as after
+    /// a crash or a promotion. Anything else is an error, so a missing batch is noticed before such a gap, too.
     Complete {
         /// For each partition, its version at the start of its checkpoint.
         checkpointed: &'v [Version],
@@ -95,7 +95,7 @@ impl Order<'_> {
         }
         let expected = partition.version().next();
         let gap = batch.version.0.saturating_sub(partition.version().0);
-        let is_raise = batch.effects.is_empty() && gap <= RESTART_GAP && gap.is_multiple_of(RESTART_GAP_STEP);
+        let is_raise = batch.effects.is_empty() && gap.is_multiple_of(RESTART_GAP_STEP);
         if batch.version < expected || (expected < batch.version && !may_skip && !is_raise) {
             return Err(ReplayError::OutOfOrder { partition: batch.partition, version: batch.version, expected });
         }
@@ -210,6 +210,46 @@ pub fn import_batches(
     let appended = journal.append(&head, body, Reserve::Applied).expect("the journal of an open partition runs");
     let (at, record) = (appended.start, appended.record(head, body));
     replay_locked(keyspace, &mut locked, &batches, (at, &record), Order::Replicated, fetch, garbage).map(|()| true)
+}
+
+/// Why [`import_record`] has not applied a record.
+#[derive(Debug)]
+pub enum ImportError {
+    /// A partition has reached the version of its batch. Nothing was changed.
+    Known,
+    /// The journal has no room, or has stopped. Nothing was changed.
+    Journal(journal::Error),
+    /// The record is invalid, or its keys cannot be read. Nothing was changed.
+    Refused(ReplayError),
+    /// The record is in the journal, but only partly applied: stop serving this state.
+    Torn(Position, ReplayError),
+}
+
+/// Journals and replays a record of a standby's primary, keeping its versions and its time. Returns where it ends.
+///
+/// # Errors
+/// See [`ImportError`].
+pub fn import_record(
+    keyspace: &Keyspace,
+    journal: &Journal,
+    (head, body): (RecordHead, &[u8]),
+    fetch: &mut Fetch<'_>,
+    garbage: &mut Vec<Garbage>,
+) -> Result<Position, ImportError> {
+    let head = RecordHead { term: journal.term(), ..head };
+    let batches = batch::batches(&head, body).map_err(|_| ImportError::Refused(ReplayError::Record))?;
+    let mut locked = lock_all(keyspace, &batches).map_err(ImportError::Refused)?;
+    let mut kept_bytes = 0;
+    for (partition, batch) in locked.iter_mut().zip(&batches) {
+        if batch.version <= partition.version() {
+            return Err(ImportError::Known);
+        }
+        load_keys(partition, batch, &mut kept_bytes).map_err(ImportError::Refused)?;
+    }
+    let appended = journal.append(&head, body, Reserve::Use).map_err(ImportError::Journal)?;
+    let (at, end, record) = (appended.start, appended.end, appended.record(head, body));
+    let replayed = replay_locked(keyspace, &mut locked, &batches, (at, &record), Order::Replicated, fetch, garbage);
+    replayed.map(|()| end).map_err(|error| ImportError::Torn(at, error))
 }
 
 fn replay_locked(
@@ -507,8 +547,9 @@ mod tests {
         replay(&keyspace, order, &[batch(ONE, 1 + RESTART_GAP, b"")]).unwrap();
         replay(&keyspace, order, &[batch(ONE, 2 + RESTART_GAP, &put)]).unwrap();
         let raise = |gap| replay(&keyspace, order, &[batch(ONE, 2 + RESTART_GAP + gap, b"")]);
-        assert!(raise(RESTART_GAP_STEP + 1).is_err() && raise(RESTART_GAP + RESTART_GAP_STEP).is_err());
+        assert!(raise(RESTART_GAP_STEP + 1).is_err());
         raise(3 * RESTART_GAP_STEP).unwrap();
+        raise(1 << 40).unwrap();
     }
 
     #[test]

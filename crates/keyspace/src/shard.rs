@@ -35,13 +35,17 @@ use candidates::Victims;
 use journal::Position;
 use journal::{LONG_WAIT_AFTER, LongWait};
 use parking_lot::{Mutex, MutexGuard};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use values::databases::NAMES_DB;
 use values::headroom::Headroom;
 use values::stream::BlockLimits;
 use values::table::BucketHints;
+
+/// The reasons to keep expired keys.
+const IMPORTS: u8 = 1;
+const READ_ONLY: u8 = 2;
 
 /// How long a command waits for a partition before it checks whether it must abort.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -63,8 +67,10 @@ pub struct Keyspace {
     pub headroom: Arc<Headroom>,
     /// See [`Keyspace::forbid_transfers`].
     transfer_bans: AtomicUsize,
-    /// See [`Keyspace::set_keeps_expired`].
-    keeps_expired: AtomicBool,
+    /// Why expired keys are kept: [`IMPORTS`] and [`READ_ONLY`].
+    keeps_expired: AtomicU8,
+    /// See [`Keyspace::set_standby`].
+    is_standby: AtomicBool,
     /// See [`Keyspace::set_counts_uses`].
     pub(crate) counts_uses: AtomicBool,
     /// See [`Keyspace::set_rejects_when_busy`].
@@ -116,7 +122,8 @@ impl Keyspace {
             share: ShareState::default(),
             key_locks: Arc::default(),
             usage: Box::default(),
-            keeps_expired: AtomicBool::new(false),
+            keeps_expired: AtomicU8::new(0),
+            is_standby: AtomicBool::new(false),
             counts_uses: AtomicBool::new(false),
             rejects_when_busy: AtomicBool::new(false),
             long_wait: OnceLock::new(),
@@ -230,12 +237,36 @@ impl Keyspace {
     /// Whether expired keys are kept (`import-mode`). Readers see them as absent; an import sees them.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
-        self.keeps_expired.load(Ordering::Relaxed)
+        self.keeps_expired.load(Ordering::Relaxed) != 0
     }
 
     /// Sets whether expired keys are kept.
     pub fn set_keeps_expired(&self, keeps: bool) {
-        self.keeps_expired.store(keeps, Ordering::Relaxed);
+        self.set_reason_to_keep(IMPORTS, keeps);
+    }
+
+    /// Sets whether the whole site refuses writes. Expired keys are kept meanwhile, whatever else is set.
+    pub fn set_read_only(&self, is_read_only: bool) {
+        self.set_reason_to_keep(READ_ONLY, is_read_only);
+    }
+
+    fn set_reason_to_keep(&self, reason: u8, applies: bool) {
+        if applies {
+            self.keeps_expired.fetch_or(reason, Ordering::SeqCst);
+        } else {
+            self.keeps_expired.fetch_and(!reason, Ordering::SeqCst);
+        }
+    }
+
+    /// Whether only the records of a primary change the keys.
+    #[inline]
+    pub fn is_standby(&self) -> bool {
+        self.is_standby.load(Ordering::Acquire)
+    }
+
+    /// Sets that. A transaction of a standby must change nothing, because it would take the version of the primary's next batch.
+    pub fn set_standby(&self, is_standby: bool) {
+        self.is_standby.store(is_standby, Ordering::Release);
     }
 
     /// Sets whether the policy is an LFU one, so that a replay gives keys a frequency instead of a time.

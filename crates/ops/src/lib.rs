@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`backup`] | writes backups and archives |
+//! | [`standby`] | follows the archive of another site, and takes over from it |
 //! | [`health`] | the findings of HEALTH and `larder doctor` |
 //! | [`metrics`], [`node_metrics`] | the list of Prometheus metrics; their values |
 //! | [`replicaof`], [`snapshot`] | follows a Redis primary; writes an RDB file for SYNC |
@@ -25,3 +26,4 @@ mod overdrafts;
 pub mod quotas;
 pub mod replicaof;
 pub mod snapshot;
+pub mod standby;

@@ -74,6 +74,8 @@ pub enum Metric {
     ArchiveFailing,
     ArchiveFailures,
     ArchiveTimestampSeconds,
+    StandbyLagSeconds,
+    CertificateExpiryTimestampSeconds,
     BackupFailing,
     BackupFailures,
     BackupTimestampSeconds,
@@ -221,6 +223,19 @@ pub static FAMILIES: &[Family] = &[
         Metric::ArchiveTimestampSeconds,
         "archive_timestamp_seconds",
         "Unix time up to which the archive is complete",
+    ),
+    gauge(
+        Metric::StandbyLagSeconds,
+        "standby_lag_seconds",
+        "How far a standby is behind its primary; absent on other servers",
+    ),
+    by(
+        "setting",
+        gauge(
+            Metric::CertificateExpiryTimestampSeconds,
+            "certificate_expiry_timestamp_seconds",
+            "Unix time at which the certificate in this setting expires",
+        ),
     ),
     gauge(Metric::BackupFailing, "backup_failing", "1 if the last scheduled backup has failed"),
     counter(Metric::BackupFailures, "backup_failures", "Failed scheduled backups"),

@@ -252,6 +252,16 @@ impl MetricsSource for NodeMetrics {
             }
             Metric::ArchiveFailures => readings.number(self.server.archive_status().failure_count as f64),
             Metric::ArchiveTimestampSeconds => readings.number(self.server.archiving.lock().time as f64),
+            Metric::StandbyLagSeconds => {
+                if let Some(lag_ms) = self.server.standby_lag_ms() {
+                    readings.number(lag_ms as f64 / 1000.0);
+                }
+            }
+            Metric::CertificateExpiryTimestampSeconds => {
+                for (setting, expiry) in self.server.process.tls.expiries() {
+                    readings.labelled(setting, expiry as f64);
+                }
+            }
             Metric::BackupFailing => {
                 readings.number(f64::from(u8::from(self.server.process.scheduled_backups.lock().error.is_some())));
             }

@@ -5,7 +5,7 @@ use crate::health::{self, Monitor};
 use crate::replicaof::ReplicaOf;
 use crate::snapshot::Snapshot;
 use engine::health::{Finding, QueueFilter};
-use engine::role::{LinkView, RoleChange};
+use engine::role::{LinkView, RoleChange, SiteChange};
 use keyspace::Tx;
 use net::future::BoxFuture;
 use service::Server;
@@ -22,6 +22,16 @@ pub struct Ops;
 impl Operations for Ops {
     fn write_backup(&self, server: &Server, target: &Path, is_kept: bool, reply: &mut Reply<'_>) -> Result<(), String> {
         write::write(server, target, is_kept).map(|written| written.write_reply(reply))
+    }
+
+    fn change_site(
+        &self,
+        server: &Arc<Server>,
+        change: SiteChange,
+        reply: &mut Reply<'_>,
+    ) -> Result<(), engine::Error> {
+        crate::standby::change_site(server, change, reply)
+            .map_err(|error| engine::Error::Reply(format!("ERR {error}").into()))
     }
 
     fn write_rdb_file(&self, server: Arc<Server>) -> BoxFuture<'static, io::Result<RdbFile>> {

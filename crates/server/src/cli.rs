@@ -264,7 +264,7 @@ fn dispatch(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out:
         "verify" => actions.verify.zip(VerifyRequest::of(sub)).map(|(run, request)| run(&request, &loaded, out)),
         "cli" => actions.cli.zip(CliRequest::of(sub)).map(|(run, request)| run(&request, &loaded, out)),
         "doctor" => actions.doctor.zip(DoctorRequest::of(sub)).map(|(run, request)| run(&request, &loaded, out)),
-        "backup" | "restore" | "export" => actions
+        "backup" | "restore" | "export" | "promote" | "demote" => actions
             .data_transfer
             .zip(DataRequest::of(name, sub))
             .map(|(data_transfer, request)| data_transfer(request, loaded, out)),

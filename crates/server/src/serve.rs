@@ -170,7 +170,9 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
     // The data directory exists and is locked by now. Both files may be in it.
     let _pid_file = redis_process.and_then(PidFile::write);
     let unix_socket = bind_unix_socket(&settings, is_redis_style);
-    backups.prepare(&node, &settings);
+    if !node.keyspace.is_standby() {
+        backups.prepare(&node, &settings);
+    }
     // The expiry timer starts now, and must leave the keys of a replica alone.
     node.keyspace.set_keeps_expired(replicaof::follows_primary(&node));
     let reviewer = Reviewer::open(&node, &settings, had_data);
@@ -289,7 +291,9 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
     }
-    if let Some(Err(problem)) = node.cluster.is_none().then(|| ops::replicaof::apply_setting(&server)) {
+    let is_standby = server.process.site.is_standby();
+    if let Some(Err(problem)) = (node.cluster.is_none() && !is_standby).then(|| ops::replicaof::apply_setting(&server))
+    {
         tracing::error!("{problem}");
         return failed(Exit::Usage, false);
     }
@@ -309,6 +313,7 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
     }
+    ops::backup::fence::check_at_start(&server).await;
     // The catalog has brought the quotas.
     reviewer.prepare(&server);
     users::warn_at_startup(&server);
@@ -342,8 +347,13 @@ async fn serve_node(
             return failed(Exit::AddressUnavailable, true);
         }
     };
-    backups.start(&server);
-    ops::replicaof::start(&server);
+    if let Err(error) = ops::standby::start(&server) {
+        tracing::error!("{error}");
+        return failed(error.exit(), false);
+    }
+    if !is_standby {
+        start_primary_jobs(&server, backups);
+    }
     net::tasks::spawn_needed(listener::sweep(Arc::clone(&server)));
     net::tasks::spawn_needed(service::memory::follow_data(Arc::clone(&server), crate::allocator::release_free_memory));
     net::tasks::spawn_needed(history::record(Arc::clone(&server)));
@@ -351,9 +361,7 @@ async fn serve_node(
     if node.cluster.is_none() {
         server.notify_leader();
     }
-    net::tasks::spawn(idle_uploads::follow(Arc::downgrade(&server)));
     net::tasks::spawn(ops::quotas::follow(Arc::downgrade(&server)));
-    net::tasks::spawn(ops::lifecycle::follow(Arc::downgrade(&server)));
     net::tasks::spawn_needed(Arc::clone(&server.process.tls).follow(Arc::clone(&server.settings)));
     opening.done(Arc::new(ops::node_metrics::NodeMetrics::new(&server)));
     // Last, so that a client with a reply also finds the server ready, and its metrics and INFO complete.
@@ -364,8 +372,16 @@ async fn serve_node(
         tracing::info!("{READY_FOR_AMQP}");
     }
     supervisor::notify(supervisor::State::Ready);
-    let exit = wait_for_stop(&server, signals).await;
+    let exit = tokio::select! {
+        exit = wait_for_stop(&server, signals) => exit,
+        () = server.process.site.await_promotion(), if is_standby => {
+            backups.prepare_promoted(&server);
+            start_primary_jobs(&server, backups);
+            wait_for_stop(&server, signals).await
+        }
+    };
     server.process.set_stopping();
+    ops::standby::stop(&server);
     // After this notification, systemd kills a process that has not exited in time.
     if !server.process.wants_restart() {
         supervisor::notify(supervisor::State::Stopping);
@@ -384,6 +400,14 @@ async fn serve_node(
         cluster.await_commits(COMMITS_TIME_MAX).await;
     }
     Stopped { exit, checkpoint: server.process.wants_checkpoint(), scripts, restarts: server.process.wants_restart() }
+}
+
+/// Starts the work that changes data or backups without a client. A standby does none of it.
+fn start_primary_jobs(server: &Arc<Server>, backups: &mut Jobs) {
+    backups.start(server);
+    ops::replicaof::start(server);
+    net::tasks::spawn(idle_uploads::follow(Arc::downgrade(server)));
+    net::tasks::spawn(ops::lifecycle::follow(Arc::downgrade(server)));
 }
 
 /// Answers the requests that have begun, and closes all connections (ADR 0087).
@@ -418,7 +442,7 @@ async fn register_protocols(server: &Arc<Server>) -> Result<(), String> {
     server.register(Arc::new(api_gearman::Gearman::default()));
     server.register(api_s3::S3Protocol::new(server));
     cluster::shards::set_protocols(server, register_brokers);
-    if !server.is_cluster_member() {
+    if !server.is_cluster_member() && server.process.site.role().refusal().is_none() {
         http.import_definitions().await;
     }
     Ok(())

@@ -45,6 +45,9 @@ pub fn write_refusal(server: &Server) -> Option<&'static str> {
     if server.host().role() != Role::Primary {
         return Some("this server is a read-only replica");
     }
+    if server.process.site.role().refusal().is_some() {
+        return Some("this site is not the primary");
+    }
     if server.must_forward() {
         let leader = server.host().cluster().and_then(|view| view.leader);
         let is_full = alarms(server).iter().any(|(member, _)| *member == leader);

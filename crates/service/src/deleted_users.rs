@@ -58,6 +58,7 @@ async fn warn_of_suspended_keys(server: Arc<Server>) {
 
 /// Removes revoked keys after each deletion, so that other nodes and backups lose them, too.
 async fn purge(server: Arc<Server>) {
+    server.process.site.await_promotion().await;
     loop {
         server.process.user_record.changed.notified().await;
         run(&server, &[b"ACCESSKEY", b"PURGE"]).await;

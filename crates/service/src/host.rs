@@ -396,6 +396,10 @@ impl Host for Server {
         self.process.role.get()
     }
 
+    fn site_role(&self) -> engine::role::SiteRole {
+        self.process.site.role()
+    }
+
     fn change_role(&self, tx: &mut keyspace::Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, Error> {
         self.try_hooks()
             .filter(|_| self.shard() == 0)

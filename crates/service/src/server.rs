@@ -9,6 +9,7 @@
 //! | `server/hooks.rs`, `blobs/`, `catalog_error.rs` | what this crate needs from `cluster` and `ops` |
 //! | `server/protocol.rs` | what it needs from a protocol |
 //! | `server/forwarded_client.rs` | the state of a client, as nodes send it |
+//! | `server/site.rs` | whether this is a primary or a standby |
 //! | `server/readiness.rs` | whether commands can be served |
 //! | `server/scripts.rs`, `job_status.rs`, `node_counts.rs` | fields of a server |
 //!
@@ -25,6 +26,7 @@ pub mod protocol;
 pub mod readiness;
 mod scripts;
 pub mod shards;
+pub mod site;
 
 use self::blobs::remote::RemoteBlobs;
 use self::hooks::{ClusterAdmin, Hooks, Operations, Router};
@@ -41,6 +43,7 @@ use clients::statistics::Statistics;
 use config::redact::UserData;
 use config::{Port, Settings};
 use engine::nested::Observer;
+use engine::role::SiteRole;
 use engine::run::{Engine, Moment, Scratch};
 use engine::table;
 use engine::waiting;
@@ -100,6 +103,9 @@ impl Server {
         }
         let server = Server::of_replica(process, node, 0, None);
         server.shards().set_main(&server);
+        if server.node.keyspace.is_standby() {
+            server.change_site_role(&[SiteRole::Primary], SiteRole::Standby);
+        }
         server
     }
 
@@ -239,8 +245,11 @@ impl Server {
         self.protocols.lock().iter().find(|protocol| protocol.serves(port)).cloned()
     }
 
-    /// Tells all protocols that this node serves writes from now on.
+    /// Tells all protocols that this node serves writes from now on. A standby does not.
     pub fn notify_leader(&self) {
+        if self.process.site.is_standby() {
+            return;
+        }
         for protocol in self.protocols.lock().iter() {
             net::tasks::spawn(Arc::clone(protocol).on_leader());
         }

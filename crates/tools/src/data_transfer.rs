@@ -1,7 +1,8 @@
-//! The arguments of `larder backup` and `restore`, and the dispatch of these subcommands and of `export`.
+//! The arguments of `larder backup` and `restore`, and the dispatch of these subcommands, of `export`, `promote` and `demote`.
 
 use crate::export::{self, ExportRequest};
 use crate::remote::ConnectOptions;
+use crate::site::{self, SiteRequest};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use config::Loaded;
 use config::exit::Exit;
@@ -33,11 +34,13 @@ pub enum DataRequest {
     },
     /// Exports all keys to an RDB or JSON file.
     Export(ExportRequest),
+    /// Switches between a primary and its standby.
+    Site(SiteRequest),
 }
 
 impl DataRequest {
-    /// Defines the three subcommands.
-    pub fn commands() -> [Command; 3] {
+    /// Defines the subcommands.
+    pub fn commands() -> [Command; 5] {
         let path = |name| Arg::new("path").value_name(name).required(true).value_parser(value_parser!(PathBuf));
         let backup =
             ConnectOptions::add_to(Command::new("backup"))
@@ -62,11 +65,15 @@ impl DataRequest {
             )
             .arg(until.help(UNTIL_HELP))
             .arg(history.help(HISTORY_HELP));
-        [backup, restore, ExportRequest::command()]
+        let [promote, demote] = SiteRequest::commands();
+        [backup, restore, promote, demote, ExportRequest::command()]
     }
 
     /// Reads the arguments of the subcommand `name`.
     pub fn of(name: &str, matches: &ArgMatches) -> Option<Self> {
+        if matches!(name, "promote" | "demote") {
+            return SiteRequest::of(name, matches).map(DataRequest::Site);
+        }
         let path = matches.get_one::<PathBuf>("path")?.clone();
         Some(match name {
             "backup" => DataRequest::Backup {
@@ -113,6 +120,7 @@ pub fn run(request: DataRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
         DataRequest::Restore { source, until, history } => {
             backup::restore(&source, until, history, &loaded.settings, out)
         }
+        DataRequest::Site(request) => site::run(&request, &loaded, out),
         DataRequest::Export(request) => export::export(&request, &loaded, out),
     }
 }

@@ -6,6 +6,7 @@
 //! | `import`, `export` | [`import`], [`export`] |
 //! | `check`, `repair` | [`inspect`] |
 //! | `backup`, `restore` | [`data_transfer`], [`backup`] |
+//! | `promote`, `demote` | [`site`] |
 //! | `keys`, `cluster` | [`access_keys`], [`cluster`] |
 //! | `doctor` | [`doctor`] |
 //! | `verify` | [`verify`] |
@@ -22,6 +23,7 @@ pub mod export;
 pub mod import;
 pub mod inspect;
 pub mod remote;
+pub mod site;
 pub mod verify;
 
 #[cfg(test)]

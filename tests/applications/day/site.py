@@ -14,6 +14,7 @@ import socket
 import ssl
 import subprocess
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Self
 
@@ -75,8 +76,8 @@ class Nodes(Cluster):
 class Site:
     """Use it in a `with` statement, which starts everything. Applications connect to `BALANCER_HOST` and `ports`."""
 
-    def __init__(self, *, is_spread: bool, is_busy: bool) -> None:
-        self.is_spread, self.is_busy = is_spread, is_busy
+    def __init__(self, *, is_spread: bool, is_busy: bool, flags: Iterable[object] = ()) -> None:
+        self.is_spread, self.is_busy, self._flags = is_spread, is_busy, flags
         self.ports = {name: free_port() for name in RECIPE_PORTS}
         self.login = Login(1)
 
@@ -119,7 +120,7 @@ class Site:
         config = self.home / "larder.toml"
         # The harness sets the addresses.
         config.write_text(re.sub(r"(?m)^(bind|admin-bind|cluster-peers) = .*\n", "", self._recipe_file("toml")))
-        return Nodes("--config", config, "--partitions 8", shared_ports=self.ports, is_busy=self.is_busy)
+        return Nodes("--config", config, "--partitions 8", *self._flags, shared_ports=self.ports, is_busy=self.is_busy)
 
     def _start_balancer(self, stack: contextlib.ExitStack) -> None:
         self._write_balancer_config()

@@ -24,6 +24,9 @@ pub struct StartupBuckets {
 impl StartupBuckets {
     /// Creates the buckets unless that is done. Returns whether it is done now.
     pub async fn ensure(&self, server: &Arc<Server>) -> bool {
+        if server.process.site.role().refusal().is_some() {
+            return true;
+        }
         let Err(problem) = self.created.get_or_try_init(|| create_all(server)).await else { return true };
         if !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!("cannot create the buckets of `s3-buckets`, will retry: {problem}");

@@ -55,6 +55,7 @@ struct Observed {
 pub(super) async fn run(coordinator: Arc<Coordinator>) {
     let (node, placer) = (&coordinator.node, Placer::of(&coordinator.server));
     let mut generation = 0;
+    coordinator.server.process.site.await_promotion().await;
     loop {
         let epoch = node.leader_epoch();
         if coordinator.cluster().serves() && node.features.is_enabled(Features::BLOB_PLACEMENT) {

@@ -245,7 +245,9 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
                 .list()
                 .iter()
                 .flat_map(|member| book.endpoints(member).into_iter().map(|endpoint| (member.id, endpoint)));
-            let leader = cluster.leader().filter(|_| service::readiness::has_quorum(cluster));
+            // Other nodes join a standby after its promotion.
+            let is_standby = coordinator.server.process.site.is_standby();
+            let leader = cluster.leader().filter(|_| service::readiness::has_quorum(cluster) && !is_standby);
             let formers = coordinator.history.formers.iter().map(|one| (one.cluster, one.is_left_together)).collect();
             let info = MemberInfo { me, leader, endpoints: endpoints.collect(), members, formers };
             write_status(&mut stream, &Status::new(&coordinator.credentials, State::Member(info))).await

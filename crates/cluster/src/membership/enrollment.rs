@@ -49,6 +49,8 @@ pub(crate) enum Outcome {
     Joined,
     /// All peers have agreed to this plan.
     Form(Plan),
+    /// All peers are empty, and this node is the first of them, with this entry. It is to load a backup.
+    Load(Endpoint),
     /// No cluster exists: either no other node is known, or this is the only peer with data.
     Alone,
 }
@@ -73,6 +75,8 @@ pub(crate) struct Applicant {
     pub(crate) plan: Option<Plan>,
     /// `shard-copies`, in case it forms a cluster.
     pub(crate) voter_count: usize,
+    /// Whether it loads a backup, if there is one, instead of proposing an empty cluster.
+    pub(crate) may_load: bool,
 }
 
 /// One search.
@@ -87,6 +91,7 @@ pub(crate) struct Enrollment<'a> {
     cluster: Option<ClusterId>,
     plan: Option<Plan>,
     voter_count: usize,
+    may_load: bool,
     listening: Arc<Mutex<Listening>>,
     /// Addresses that members gave in the last round.
     hints: BTreeSet<Endpoint>,
@@ -111,7 +116,7 @@ impl<'a> Enrollment<'a> {
         seeds: &'a Seeds,
         applicant: Applicant,
     ) -> Self {
-        let Applicant { state, address: own, is_host_configured, former, plan, voter_count } = applicant;
+        let Applicant { state, address: own, is_host_configured, former, plan, voter_count, may_load } = applicant;
         let listening = Arc::new(Mutex::new(Listening { state, contacts: BTreeSet::new(), unidentified: None }));
         let (hints, begun) = (BTreeSet::new(), Instant::now());
         Enrollment {
@@ -124,6 +129,7 @@ impl<'a> Enrollment<'a> {
             former,
             plan,
             voter_count,
+            may_load,
             listening,
             hints,
             denial_count: 0,
@@ -214,6 +220,9 @@ impl<'a> Enrollment<'a> {
             return Ok(
                 match formation::decide(&self.seeds.peers, answers, self.credentials.instance, self.voter_count)? {
                     Step::Wait(reason) => Round::Wait(reason),
+                    Step::Agree(plan) if self.may_load && plan.me == MemberId(1) && self.plan.is_none() => {
+                        Round::Done(Outcome::Load(self.seeds.peers[0].clone()))
+                    }
                     Step::Agree(plan) => {
                         plan.write(self.data_dir)?;
                         self.publish_plan(Some(plan));

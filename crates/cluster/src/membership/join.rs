@@ -107,7 +107,7 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
     let address: Address = text.parse().map_err(io::Error::other)?;
     let is_too_old = || !supported_features(&text).has(coordinator.node.features.all());
     let dialed = read_text(&mut stream).await?;
-    if !cluster.serves() {
+    if !cluster.serves() || coordinator.server.process.site.is_standby() {
         let leader = cluster.leader().filter(|leader| *leader != cluster.me());
         let members = cluster.members();
         let Some(leader) = leader.and_then(|leader| members.get(leader)) else {

@@ -6,6 +6,7 @@
 //! | `discovery` | asks any node what it is |
 //! | `enrollment` | a node that is not a member looks for its cluster |
 //! | `formation` | the nodes in `cluster-peers` agree on a new cluster |
+//! | `loading` | an empty server restores a backup, or becomes a standby |
 //! | `join` | adds a new member |
 //! | `own_address` | finds this member's address, and has it recorded |
 //! | `isolation` | a member without a leader looks for the others |
@@ -23,6 +24,7 @@ pub(crate) mod fencing;
 mod formation;
 pub(crate) mod isolation;
 pub(crate) mod join;
+mod loading;
 pub(crate) mod own_address;
 pub(crate) mod removal;
 pub(crate) mod replacement;

@@ -7,12 +7,14 @@
 //! --cluster-port alone, no member         first member of a new cluster, unless members of an existing one connect
 //! none of these                           open as a single node
 //! ```
+//! Where a new cluster or single node would begin empty, `loading` may give it data first.
 //! From then on the data directory contains the cluster's secret, in [`SECRET_FILE`], which only its owner can read.
 
 use super::discovery::{Founder, State};
 use super::enrollment::{Applicant, Enrollment, Outcome};
 use super::fencing;
 use super::formation::Plan;
+use super::loading;
 use config::exit::Exit;
 use config::{SettingId, Settings};
 use datadir::data_dir;
@@ -101,8 +103,13 @@ pub fn open(
     if let Some(reason) = exclusion(&data_dir) {
         return Err(usage(&format!("{}: {reason}", data_dir.display())));
     }
-    let files = MemberFiles::read(&data_dir);
+    loading::prepare(settings)?;
     let retired = Retirement::read(&data_dir).map_err(|error| failed(&error))?;
+    let is_empty = retired.is_none() && MemberFiles::read(&data_dir).is_none() && !data_dir::holds_data(&data_dir);
+    if is_empty && settings.number(PORT) == 0 && seeds.is_empty() && loading::is_wanted(settings) {
+        loading::load(settings, &own_address(settings, &seeds, None).to_string(), signals)?;
+    }
+    let files = MemberFiles::read(&data_dir);
     let retired = follow_rescue(settings, &seeds, files.as_ref(), retired)?;
     let plan = Plan::read(&data_dir).map_err(|error| failed(&error))?;
     if plan.is_some() && seeds.peers.is_empty() {
@@ -138,7 +145,7 @@ pub fn open(
     let mut startup = Startup { settings, runtime, signals, data_dir, seeds, own, sockets, credentials };
     let node = match retired {
         Some(retired) => startup.replace(retired)?.ok_or(Exit::DataCorrupt)?,
-        None if plan.is_some() || is_new => startup.open_new(plan, has_secret)?,
+        None if plan.is_some() || is_new => startup.open_new(plan, has_secret, loading::is_wanted(settings))?,
         None => startup.open_member()?,
     };
     startup.finish(node)
@@ -212,17 +219,17 @@ impl Startup<'_> {
             "{}; this node rejoins its cluster as a new member, once the others have removed the old one",
             former.reason
         );
-        match self.enroll(State::Joining, former, None)? {
+        match self.enroll(State::Joining, former, None, false)? {
             Outcome::Joined => self.open_node().map(Some),
-            Outcome::Form(_) | Outcome::Alone => {
+            Outcome::Form(_) | Outcome::Load(_) | Outcome::Alone => {
                 tracing::error!("no other member of the cluster is known; `cluster-peers` or `join` can name one");
                 Ok(None)
             }
         }
     }
 
-    /// Makes a directory that has never been a member's into one.
-    fn open_new(&mut self, plan: Option<Plan>, has_secret: bool) -> Result<Node, Exit> {
+    /// Makes a directory that has never been a member's into one. If `may_load`, a cluster begins with a backup if there is one.
+    fn open_new(&mut self, plan: Option<Plan>, has_secret: bool, may_load: bool) -> Result<Node, Exit> {
         let has_data = plan.is_none() && data_dir::holds_data(&self.data_dir);
         let state = if has_data {
             State::Standalone
@@ -234,8 +241,15 @@ impl Startup<'_> {
         let former = Retirement { reason: "the data directory was empty".to_owned(), ..Retirement::default() };
         // With a known secret, this may be a wiped first node, whose cluster still exists.
         let may_have_cluster = !self.seeds.is_empty() || has_secret && !has_data;
-        match if may_have_cluster { self.enroll(state, former, plan)? } else { Outcome::Alone } {
+        match if may_have_cluster { self.enroll(state, former, plan, may_load)? } else { Outcome::Alone } {
             Outcome::Joined => self.open_node(),
+            Outcome::Load(entry) => {
+                let host = if self.settings.text(HOST).is_empty() { entry.host } else { self.own.host.clone() };
+                self.load(&Address { host, ..self.own.clone() }, has_secret)
+            }
+            Outcome::Alone if may_load && !has_data && self.seeds.is_empty() => {
+                self.load(&self.own.clone(), has_secret)
+            }
             Outcome::Form(plan) => {
                 plan.write_members(&self.data_dir).map_err(|error| failed(&error))?;
                 self.form(self.open_node()?, Some(&plan))
@@ -254,11 +268,23 @@ impl Startup<'_> {
         }
     }
 
+    /// Begins a cluster with a backup, or else without data.
+    fn load(&mut self, address: &Address, has_secret: bool) -> Result<Node, Exit> {
+        if !loading::load(self.settings, &address.to_string(), self.signals)? {
+            return self.open_new(None, has_secret, false);
+        }
+        self.own.clone_from(address);
+        self.open_member()
+    }
+
     fn founder(&self, plan: Option<&Plan>) -> Founder {
         let peers: Vec<_> = self.seeds.peers.iter().map(Endpoint::to_string).collect();
         let (partitions, features) = (self.settings.partition_count(), Features::NEGOTIATED.names().join(","));
+        // Only the first peer loads, so the others must not rely on a setting that it lacks.
+        let places = [(" standby-of", self.settings.standby_of()), (" restore-from", self.settings.restore_from())];
+        let loads: String = places.into_iter().filter_map(|(name, place)| place.map(|_| name)).collect();
         Founder {
-            settings: format!("cluster-peers={} partitions={partitions} features={features}", peers.join(",")),
+            settings: format!("cluster-peers={} partitions={partitions} features={features}{loads}", peers.join(",")),
             address: Address { host: self.settings.text(HOST), ..self.own.clone() },
             plan: plan.map(|plan| plan.members.clone()),
         }
@@ -283,11 +309,18 @@ impl Startup<'_> {
     }
 
     /// Looks for the cluster. If the node has joined one, its copy of the data is installed.
-    fn enroll(&mut self, state: State, former: Retirement, plan: Option<Plan>) -> Result<Outcome, Exit> {
+    fn enroll(
+        &mut self,
+        state: State,
+        former: Retirement,
+        plan: Option<Plan>,
+        may_load: bool,
+    ) -> Result<Outcome, Exit> {
         let _lock = data_dir::lock(&self.data_dir).map_err(|error| directory_refused(&error, self.settings))?;
         let is_host_configured = !self.settings.text(HOST).is_empty();
         let voter_count = crate::replicas::shard_copies(self.settings);
-        let applicant = Applicant { state, address: self.own.clone(), is_host_configured, former, plan, voter_count };
+        let applicant =
+            Applicant { state, address: self.own.clone(), is_host_configured, former, plan, voter_count, may_load };
         let enrollment = Enrollment::new(&self.data_dir, &self.credentials, &self.seeds, applicant);
         let outcome = self.runtime.block_on(async {
             let _listeners = enrollment.listen(&self.sockets).map_err(|error| failed(&error))?;

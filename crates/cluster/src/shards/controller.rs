@@ -50,6 +50,7 @@ pub(super) async fn edit_map(server: &Arc<Server>, edit: impl FnOnce(&mut ShardM
 pub(super) async fn run(coordinator: Arc<Coordinator>) {
     let runner = Runner { coordinator, controller: Arc::default(), logged: Arc::default() };
     let (server, cluster) = (&runner.coordinator.server, runner.coordinator.cluster());
+    server.process.site.await_promotion().await;
     loop {
         let leads = cluster.serves() && server.node.features.is_enabled(Features::SHARDS) && server.follows_catalog();
         if leads {

@@ -157,7 +157,7 @@ impl Replica {
         let node = Arc::new(open_node(coordinator, &dir, None)?);
         let me = node.cluster.as_ref().ok_or_else(|| io::Error::other("the directory is not a member's"))?.me();
         let main = &coordinator.server;
-        if !main.settings.archive().as_os_str().is_empty() {
+        if !main.settings.archive().as_os_str().is_empty() && !node.keyspace.is_standby() {
             // Until its archiver knows what the archive has.
             node.keep_segments_from(journal::SegmentId::FIRST);
         }

@@ -15,3 +15,14 @@ pub fn change_rows(server: &Server, edit: impl Fn(&Rows) -> Changes + Send + Syn
     let coordinator = ShardManager::of(server).coordinator()?;
     cut::wait(&coordinator.runtime, catalog::change_rows(Arc::clone(&coordinator.server), edit))?
 }
+
+/// Waits until all ALIVE members enforce committed rows. Blocks.
+///
+/// # Errors
+/// A member has not confirmed them.
+pub fn spread_rows(server: &Server, rows: Arc<Rows>) -> io::Result<()> {
+    let coordinator = ShardManager::of(server).coordinator()?;
+    let server = Arc::clone(&coordinator.server);
+    server.accept_rows(Arc::clone(&rows));
+    cut::wait(&coordinator.runtime, async move { catalog::spread(&server, &rows).await })?.map_err(io::Error::other)
+}

@@ -58,6 +58,7 @@ pub static COMMANDS: &[Spec] = &[
     crate::server::maintenance::COMPACT,
     crate::server::config::CONFIG,
     crate::server::debug::DEBUG,
+    crate::server::site::DEMOTE,
     crate::server::health::HEALTH,
     crate::server::hotkeys::HOTKEYS,
     Spec {
@@ -102,6 +103,7 @@ pub static COMMANDS: &[Spec] = &[
         route: Route::state(State::Monitor),
         ..ROW
     },
+    crate::server::site::PROMOTE,
     REPLICAOF,
     Spec {
         name: "role",

@@ -19,6 +19,7 @@
 //! | `topology.rs`     | CLUSTER SLOTS, SHARDS, NODES and INFO                                   |
 //! | `shards.rs`       | CLUSTER DETACH, SPREAD and GROUPS                                       |
 //! | `replicaof.rs`    | REPLICAOF                                                               |
+//! | `site.rs`         | PROMOTE, DEMOTE                                                         |
 //! | `sentinel.rs`     | SENTINEL                                                                |
 
 pub mod basics;
@@ -36,6 +37,7 @@ pub mod memory;
 mod replicaof;
 mod sentinel;
 mod shards;
+mod site;
 mod sync;
 mod syntax;
 mod topology;

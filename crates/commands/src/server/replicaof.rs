@@ -53,6 +53,9 @@ fn replicaof(call: &mut Call<'_>) -> Result<Flow, Error> {
     let change = parse(call)?;
     // Programs that set up a server send NO ONE to any node, even while there is no leader.
     let changes_nothing = matches!(change, RoleChange::Promote { .. }) && call.host.role() == Role::Primary;
+    if let Some(refusal) = call.host.site_role().refusal() {
+        return Err(Error::text(refusal));
+    }
     if call.host.has_catalog() {
         if let Some(flow) = call.host.cluster().and_then(|view| for_leader(call, &view)) {
             return Ok(flow);

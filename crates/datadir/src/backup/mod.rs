@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `shards.rs` | restores the shards other than 0 |
 //! | `log/` | the archive of a cluster, or in a bucket: its committed batches |
+//! | `standby/` | loads an empty server, and reads the archive for a standby |
 //! | `blob_archive.rs` | the blob files of an archive |
 //! | `origin.rs` | tells the backups of this data directory from those of a copy |
 //! | `storage.rs`, `s3/`, `staging.rs` | a directory or a bucket as the target |
@@ -48,6 +49,7 @@ mod restore;
 pub mod s3;
 pub mod shards;
 pub mod staging;
+pub mod standby;
 pub mod storage;
 pub mod time;
 pub mod verify;
@@ -58,7 +60,7 @@ pub use self::error::Error;
 pub use self::restore::restore;
 pub use self::storage::as_url;
 pub use self::time::Until;
-pub use self::versions::raise_versions;
+pub use self::versions::{raise_versions, raised as raised_version};
 
 use self::error::At;
 use self::file_list::FileList;

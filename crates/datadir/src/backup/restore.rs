@@ -83,16 +83,7 @@ pub fn restore(
 ) -> Exit {
     let data_dir = &settings.data_dir();
     let done = Storage::open_for_tool(source, settings).and_then(|storage| {
-        let mut restored = match (&storage, until) {
-            (Storage::Bucket(_), _) => restore_from_bucket(&storage, until, history, data_dir),
-            (Storage::Dir(_), Some(until)) => recover(&storage, until, history, data_dir),
-            (Storage::Dir(_), None) => restore_backup(source, history, data_dir),
-        }?;
-        match note_other_histories(&storage, until, history, data_dir, &mut restored) {
-            Ok(()) => {}
-            Err(refused @ Error::Refused(_)) => return Err(refused),
-            Err(error) => restored.notices.push(format!("the other backups cannot be read: {error}")),
-        }
+        let mut restored = restore_into(&storage, until, history, data_dir)?;
         if let Some(destination) = restored.destination.take() {
             destination.keep();
         }
@@ -135,6 +126,26 @@ pub fn restore(
         Ok(()) => Exit::Incomplete,
         Err(_) => Exit::Failed,
     }
+}
+
+/// The work of [`restore`], without its report.
+pub(super) fn restore_into(
+    storage: &Storage,
+    until: Option<Until>,
+    history: Option<u128>,
+    data_dir: &Path,
+) -> Result<Restored, Error> {
+    let mut restored = match (storage, until) {
+        (Storage::Bucket(_), _) => restore_from_bucket(storage, until, history, data_dir),
+        (Storage::Dir(_), Some(until)) => recover(storage, until, history, data_dir),
+        (Storage::Dir(source), None) => restore_backup(source, history, data_dir),
+    }?;
+    match note_other_histories(storage, until, history, data_dir, &mut restored) {
+        Ok(()) => {}
+        Err(refused @ Error::Refused(_)) => return Err(refused),
+        Err(error) => restored.notices.push(format!("the other backups cannot be read: {error}")),
+    }
+    Ok(restored)
 }
 
 /// Notes that `storage` has the backups of several histories, or that other disks may have a part of this one.

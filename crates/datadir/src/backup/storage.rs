@@ -58,6 +58,15 @@ impl Storage {
         }
     }
 
+    /// Makes the operations on a bucket fail after an outage of this length.
+    #[must_use]
+    pub fn with_outage_max(mut self, outage_max: std::time::Duration) -> Storage {
+        if let Storage::Bucket(bucket) = &mut self {
+            bucket.retries.outage_max = Some(outage_max);
+        }
+        self
+    }
+
     /// Its path or URL.
     pub fn root(&self) -> &Path {
         match self {

@@ -39,7 +39,7 @@ const SEGMENT_BYTES: u32 = 1 << 20;
 const CHECKPOINT_HEAD_BYTES: u64 = 512;
 
 /// The version after which a directory continues, if `highest` is its greatest and was written at `written`.
-fn raised(highest: Version, written: TimeMs, now: TimeMs) -> Version {
+pub fn raised(highest: Version, written: TimeMs, now: TimeMs) -> Version {
     let written_ms = written.0.clamp(EPOCH_MS, END_MS);
     // Even a clock that is far ahead tells two restores apart.
     let now_ms = if now.0 <= END_MS { now.0 } else { written_ms + now.0 % MS_PER_DAY };

@@ -75,6 +75,8 @@ pub enum Await {
         /// Retention never removes it.
         is_kept: bool,
     },
+    /// The site has its new role (PROMOTE, DEMOTE).
+    Site(crate::views::role::SiteChange),
     /// The keys have moved to another server (MIGRATE): +OK.
     Migration(Box<Migration>),
     /// An RDB file with all keys has been sent (SYNC). Then the connection closes.

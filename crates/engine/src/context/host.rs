@@ -261,6 +261,11 @@ pub trait Host: UndoMemory + Send + Sync {
         Role::Primary
     }
 
+    /// The role of the site. Unless it is the primary, the keyspace keeps expired keys.
+    fn site_role(&self) -> crate::views::role::SiteRole {
+        crate::views::role::SiteRole::Primary
+    }
+
     /// Changes the role in a transaction that has locked all partitions. Returns the text of the reply.
     fn change_role(&self, _tx: &mut keyspace::Tx<'_>, _change: RoleChange<'_>) -> Result<&'static str, Error> {
         Err(Error::text("ERR this node cannot follow a primary"))

@@ -351,6 +351,12 @@ impl Session {
         if only_reads { Needs::AnyNode } else { Needs::Leader }
     }
 
+    /// As [`Session::needs`], for closed partitions. Those of a standby admit every command, because its role refuses the writes.
+    #[inline]
+    pub(crate) fn needs_in(&self, keyspace: &keyspace::Keyspace, flags: Flags) -> Needs {
+        if keyspace.is_standby() { Needs::AnyNode } else { self.needs(flags) }
+    }
+
     /// Whether this command would be queued for EXEC.
     #[inline]
     pub fn queues(&self, spec: &Spec) -> bool {

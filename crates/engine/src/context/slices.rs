@@ -181,7 +181,7 @@ impl Call<'_> {
             version: self.tx.entry(found).version(),
             expiry_cutoff: self.tx.expiry_cutoff(),
             protocol: self.reply.protocol(),
-            needs: self.session.needs(Flags::READONLY),
+            needs: self.session.needs_in(self.tx.keyspace(), Flags::READONLY),
             start,
             walk,
             left: count,

@@ -1,4 +1,4 @@
-//! Refuses the commands that clients may not run while the server follows a Redis primary.
+//! Refuses the commands that clients may not run while the server follows a Redis primary, or its site is not the primary.
 //!
 //! Invariant: the role changes only while all partitions are locked, and a command checks it under its own locks. So no
 //! write of a client comes between writes of the primary.
@@ -19,6 +19,9 @@ const LOADING: Error = Error::text("LOADING Larder has not loaded all keys of it
 /// Refuses a client's command that the server's role does not allow.
 #[cold]
 pub(crate) fn ensure_role_allows(host: &dyn Host, session: &Session, spec: &Spec) -> Result<(), Error> {
+    if let Some(refusal) = host.site_role().refusal().filter(|_| spec.flags.has(Flags::WRITE)) {
+        return Err(Error::text(refusal));
+    }
     let reads_keys = || spec.flags.has(Flags::READONLY) && !matches!(spec.group, Group::Queue | Group::Blob);
     match host.role() {
         _ if session.is_primary => Ok(()),

@@ -1,4 +1,4 @@
-//! Whether the server follows a Redis primary.
+//! Whether the server follows a Redis primary, and the role of its site.
 //!
 //! Deliberately not here: the commands that clients may not run then (`role_check.rs`).
 
@@ -11,6 +11,56 @@ pub enum Role {
     Replica,
     /// A replica with only a part of its primary's snapshot. Clients may not read keys.
     Loading,
+}
+
+/// The role of a server or a cluster among the sites that share an archive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SiteRole {
+    /// Clients may write.
+    #[default]
+    Primary,
+    /// It applies the archive of a primary.
+    Standby,
+    /// A primary that refuses writes for a planned switch.
+    Demoted,
+    /// A former primary that has found the fence of a standby.
+    Fenced,
+}
+
+impl SiteRole {
+    /// Its name in INFO.
+    pub fn name(self) -> &'static str {
+        match self {
+            SiteRole::Primary => "primary",
+            SiteRole::Standby => "standby",
+            SiteRole::Demoted => "demoted",
+            SiteRole::Fenced => "fenced",
+        }
+    }
+
+    /// The error reply to a write.
+    pub const fn refusal(self) -> Option<&'static str> {
+        match self {
+            SiteRole::Primary => None,
+            SiteRole::Standby => Some("READONLY You can't write against a read only replica. This server is a standby"),
+            SiteRole::Demoted => Some("READONLY You can't write against a read only replica. This server was demoted"),
+            SiteRole::Fenced => Some("READONLY You can't write against a read only replica. A standby was promoted"),
+        }
+    }
+}
+
+/// What PROMOTE and DEMOTE ask for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SiteChange {
+    /// A standby becomes the primary.
+    Promote {
+        /// Even if the former primary cannot be fenced, or its archive cannot be applied to the end.
+        is_forced: bool,
+    },
+    /// The primary refuses writes, and archives all earlier ones.
+    Demote,
+    /// It accepts writes again.
+    UndoDemotion,
 }
 
 /// What REPLICAOF asks for.

@@ -49,7 +49,7 @@ impl Tx<'_> {
     #[cold]
     pub fn add_receipt(&mut self, receipt: &[u8]) {
         let first = self.parts.iter().position(|part| part.effect_count > 0).unwrap_or(0);
-        if self.parts.is_empty() {
+        if self.parts.is_empty() || self.keyspace.is_standby() {
             return;
         }
         let part = &mut self.parts[first];
@@ -100,6 +100,7 @@ impl Tx<'_> {
         if self.rare.as_ref().is_some_and(|rare| rare.has_failed_lookup) && self.has_changes() {
             self.stop_for_damage();
         }
+        assert!(!(self.keyspace.is_standby() && self.has_changes()), "a standby changes nothing by itself");
         let record = if self.rare.is_some() { self.journal_notices() } else { None };
         // The commit may lock one more partition, for reference counts. Do not report that partition's version.
         let locked_count = self.parts.len();

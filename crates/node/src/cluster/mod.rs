@@ -9,6 +9,7 @@
 //! | `reopen.rs` | installs a snapshot in a running member |
 //! | `checksums.rs` | computes the checksums by which replicas are compared |
 //! | `split.rs` | splits a new shard off this one |
+//! | `standby.rs` | applies the records of another site, also on a single node |
 //!
 //! Deliberately not here: the [`Cluster`] itself, its driver and its gate (`node/member`).
 
@@ -18,6 +19,7 @@ mod damage;
 pub mod files;
 mod reopen;
 pub mod split;
+pub mod standby;
 mod start;
 #[cfg(test)]
 mod tests;

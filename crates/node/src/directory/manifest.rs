@@ -97,6 +97,8 @@ negotiated_features! {
     USER_POLICIES = 30, "user-policies";
     /// Access keys may have options, and users may have groups. Policies may have `Null`, `aws:Referer` and `${aws:userid}`.
     SERVICE_ACCOUNTS = 31, "service-accounts";
+    /// A primary refuses writes if it is demoted, or finds a fence in its archive. A single node's versions may have any raise.
+    FENCES = 32, "fences";
 }
 
 const _: () = assert!(

@@ -173,6 +173,9 @@ impl Node {
             disk,
             lock: Mutex::new(Some(lock)),
         };
+        if shard.is_some_and(|shard| shard.main.keyspace.is_standby()) {
+            node.begin_standby();
+        }
         // A node that is about to form a cluster must not journal its own time yet, because a majority may disagree
         // with it.
         if node.cluster.is_some() || shared_seed.is_none() {

@@ -505,7 +505,8 @@ impl Node {
             return 0;
         }
         // Queues that cannot spill now would fill the pool.
-        let spills_jobs = !(self.must_forward() || self.is_being_filled() || self.journal.is_short_of_room());
+        let may_write = !(self.must_forward() || self.keyspace.is_standby() || self.is_being_filled());
+        let spills_jobs = may_write && !self.journal.is_short_of_room();
         let can_shrink = |partition: &Partition, db, entry: &EntryRef<'_>| {
             self.can_spill(partition, db, entry) || (spills_jobs && has_heavy_jobs(entry))
         };

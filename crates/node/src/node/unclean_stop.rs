@@ -31,7 +31,7 @@ fn stopped_text(end: Position) -> Vec<u8> {
 }
 
 impl Node {
-    /// Raises the versions, unless the directory is a member's or was stopped cleanly. Call it once, before any write, unless
+    /// Raises the versions, unless the directory is a member's or a standby's, or was stopped cleanly. Call it once, before any write, unless
     /// the directory is new.
     ///
     /// # Durability
@@ -42,7 +42,7 @@ impl Node {
     pub fn raise_after_unclean_stop(&mut self) -> Result<(), OpenError> {
         // This includes a node that is about to form a cluster, whose first members must have equal versions.
         let is_member = open::shared_hash_seed(&*self.disk).is_some();
-        if is_member || self.take_clean_stop() {
+        if is_member || self.take_clean_stop() || self.keyspace.is_standby() {
             return Ok(());
         }
         let highest = self.keyspace.ids().map(|id| self.keyspace.lock(id).version()).max().unwrap_or(Version(0));

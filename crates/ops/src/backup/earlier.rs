@@ -5,7 +5,6 @@
 //! Deliberately not here: what counts as an earlier history with data (`datadir::backup::histories`).
 
 use super::history;
-use super::jobs::archive_interval;
 use super::status::Status;
 use datadir::backup::error::Error;
 use datadir::backup::histories::{Histories, History};
@@ -22,7 +21,7 @@ pub(super) fn is_watcher(server: &Server) -> bool {
 
 /// Reports an earlier history until it is removed. Returns when `stop` disconnects.
 pub(super) fn watch(server: &Server, stop: &Receiver<()>) {
-    let is_running = || stop.recv_timeout(archive_interval(&server.settings)) == Err(RecvTimeoutError::Timeout);
+    let is_running = || stop.recv_timeout(server.settings.archive_interval()) == Err(RecvTimeoutError::Timeout);
     loop {
         let found = find(server);
         let report = &Status::of(server).earlier_history;

@@ -153,7 +153,7 @@ pub(super) fn number(server: &Server) -> u128 {
 }
 
 /// The stream of the backups and archives of this server or shard.
-pub(super) fn stream_of(server: &Server) -> u128 {
+pub(crate) fn stream_of(server: &Server) -> u128 {
     server_id(&server.node) ^ number(server)
 }
 

@@ -6,10 +6,11 @@ use super::history;
 use super::log_writer::LogArchive;
 use super::schedule::Schedule;
 use super::write::ensure_outside;
-use config::{SettingId, Settings};
+use config::Settings;
 use datadir::backup::error::Error;
 use datadir::backup::staging::Staging;
 use datadir::backup::storage::Storage;
+use engine::role::SiteRole;
 use journal::SegmentId;
 use node::Node;
 use service::Server;
@@ -23,6 +24,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The same while a member waits for the archive to begin.
 const WAIT_INTERVAL: Duration = Duration::from_secs(3);
+/// The same while the site is demoted, and a standby waits for the time of every shard.
+const DEMOTED_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One of the two kinds of archives.
 pub(super) trait Archiving {
@@ -34,11 +37,6 @@ pub(super) trait Archiving {
     fn is_waiting(&self) -> bool {
         false
     }
-}
-
-/// The setting `archive-interval`.
-pub(super) fn archive_interval(settings: &Settings) -> Duration {
-    Duration::from_secs(settings.number(const { SettingId::of("archive-interval") }).unsigned_abs())
 }
 
 /// Archiving and scheduled backups, as far as the settings ask for them.
@@ -87,6 +85,14 @@ impl Jobs {
         }
     }
 
+    /// As [`Jobs::prepare`], for all shards of a standby that was just promoted.
+    pub fn prepare_promoted(&mut self, server: &Server) {
+        self.prepare(&server.node, &server.settings);
+        for replica in server.shards().other_servers().iter().filter(|_| self.archive.is_some()) {
+            replica.node.keep_segments_from(SegmentId::FIRST);
+        }
+    }
+
     /// Starts the threads. Call it in the server's runtime.
     ///
     /// # Panics
@@ -116,7 +122,7 @@ impl Jobs {
             }
             let (server, runtime) = (Arc::clone(server), tokio::runtime::Handle::current());
             self.archiver = Some(self.spawn("archiver", move |stop| match storage {
-                Storage::Dir(dir) if server.node.cluster.is_none() => {
+                Storage::Dir(dir) if server.node.cluster.is_none() && !server.settings.archives_log() => {
                     archive(&server, &mut Archive::new(&server, dir), stop);
                 }
                 storage => archive(&server, &mut LogArchive::new(&server, storage, runtime, started_ms), stop),
@@ -236,8 +242,9 @@ fn archive(server: &Server, archive: &mut dyn Archiving, stop: &Receiver<()>) {
             _ => {}
         }
         let ended = Instant::now();
-        let is_due = || match archive_interval(&server.settings) {
+        let is_due = || match server.settings.archive_interval() {
             interval if done.is_err() => interval.min(RETRY_INTERVAL) <= ended.elapsed(),
+            _ if server.process.site.role() == SiteRole::Demoted => DEMOTED_INTERVAL <= ended.elapsed(),
             _ if archive.is_waiting() && WAIT_INTERVAL <= ended.elapsed() => true,
             interval => interval <= ended.elapsed() || before != state(),
         };

@@ -12,8 +12,9 @@
 //!   cluster starts a new history. It notes since when the shards may have different writers (`log::forks`).
 
 use super::archived_blobs::{Retained, store_all};
+use super::fence;
 use super::history::{self, stream_of};
-use super::jobs::{Archiving, archive_interval};
+use super::jobs::Archiving;
 use super::log_reader::{EntryReader, ensure_ends_with, features_of, find_activation, read_journal};
 use super::own_backups;
 use super::sharing::{self, Watch};
@@ -31,6 +32,7 @@ use datadir::backup::staging::Staging;
 use datadir::backup::storage::Storage;
 use datadir::backup::time::end_of;
 use datadir::layout::dir_of;
+use engine::role::SiteRole;
 use journal::Position;
 use service::Server;
 use std::path::PathBuf;
@@ -56,6 +58,8 @@ pub struct LogArchive<'s> {
     server: &'s Server,
     storage: Storage,
     runtime: Handle,
+    /// The chain, as the last round has left it.
+    chain: Option<Chain>,
     /// On a member: reads the entries after the tip.
     reader: Option<EntryReader>,
     retained: Retained,
@@ -83,17 +87,25 @@ impl Archiving for LogArchive<'_> {
             return Ok(None);
         }
         if server.shard() != 0 {
-            return self.round_of_shard(is_last);
+            return if server.process.site.role() == SiteRole::Fenced {
+                Ok(None)
+            } else {
+                self.round_of_shard(is_last)
+            };
+        }
+        if fence::check(server, &self.storage)? {
+            return Ok(None);
         }
         let watch = self.watch.take();
         let begun_ms = server.now().0;
-        let newest = Chain::list(&self.storage, 0)?.into_iter().rfind(|chain| chain.stream == stream_of(server));
-        let mut chain = newest.map(|chain| chain.load(&self.storage)).transpose()?;
+        let mut chain = self.newest_chain(stream_of(server))?;
         let found = chain.as_ref().map(|chain| chain.tip);
         // After the tip was read, so that a leader has everything up to the tip.
         let horizon = self.horizon(is_last)?;
         let reached = self.round_of_main(&mut chain, horizon, is_last)?;
         self.note_agreement(chain.as_ref(), horizon, begun_ms);
+        let tip = chain.as_ref().map(|chain| chain.tip);
+        self.chain = chain;
         let leads = horizon.until_ms.is_some();
         if !leads {
             Status::of(server).note_archive_start(None);
@@ -106,8 +118,8 @@ impl Archiving for LogArchive<'_> {
         marked?;
         if let Some(cluster) = server.node.cluster.as_ref().filter(|_| !leads) {
             let leader = cluster.leader().filter(|leader| *leader != cluster.me());
-            let watch = self.watch.insert(Watch::after(watch, leader, found, chain.map(|chain| chain.tip)));
-            watch.ensure_leader_writes(&self.storage, archive_interval(&server.settings) * STALLED_INTERVALS)?;
+            let watch = self.watch.insert(Watch::after(watch, leader, found, tip));
+            watch.ensure_leader_writes(&self.storage, server.settings.archive_interval() * STALLED_INTERVALS)?;
         }
         Ok(reached)
     }
@@ -126,6 +138,7 @@ impl<'s> LogArchive<'s> {
             server,
             storage,
             runtime,
+            chain: None,
             reader: None,
             retained: Retained::default(),
             seen: None,
@@ -144,6 +157,13 @@ impl<'s> LogArchive<'s> {
             (0, data_dir) => data_dir,
             (shard, data_dir) => dir_of(&data_dir, shard),
         }
+    }
+
+    /// The newest chain of this shard in `stream`, with its end.
+    fn newest_chain(&mut self, stream: u128) -> Result<Option<Chain>, Error> {
+        let known = self.chain.take();
+        let newest = Chain::list(&self.storage, self.server.shard())?.into_iter().rfind(|chain| chain.stream == stream);
+        newest.map(|chain| chain.refresh(&self.storage, known)).transpose()
     }
 
     /// A round of shard 0. Returns the last second that all shards have archived.
@@ -184,15 +204,13 @@ impl<'s> LogArchive<'s> {
 
     /// A round of a shard other than 0. Until it has a chain, its replicas keep their whole journal.
     fn round_of_shard(&mut self, is_last: bool) -> Result<Option<i64>, Error> {
-        let (node, shard) = (&self.server.node, self.server.shard());
+        let node = &self.server.node;
         if node.is_being_filled() || node.cluster.as_ref().is_none_or(|cluster| cluster.view().is_none()) {
             return Ok(None);
         }
         let history = history::number(self.server);
         let begun_ms = self.server.now().0;
-        let stream = server_id(node) ^ history;
-        let newest = Chain::list(&self.storage, shard)?.into_iter().rfind(|chain| chain.stream == stream);
-        let mut chain = newest.map(|chain| chain.load(&self.storage)).transpose()?;
+        let mut chain = self.newest_chain(server_id(node) ^ history)?;
         let horizon = self.horizon(is_last)?;
         // A writer may have stopped between the tip and the note of the origin.
         let is_new = chain.as_ref().is_none_or(|chain| chain.origin.is_none() && chain.starts.is_empty());
@@ -222,7 +240,10 @@ impl<'s> LogArchive<'s> {
                 }
             }
             Err(error) => return Err(error),
-            Ok(()) => self.note_agreement(chain.as_ref(), horizon, begun_ms),
+            Ok(()) => {
+                self.note_agreement(chain.as_ref(), horizon, begun_ms);
+                self.chain = chain;
+            }
         }
         Ok(None)
     }
@@ -332,7 +353,12 @@ impl<'s> LogArchive<'s> {
     }
 
     fn horizon(&self, is_last: bool) -> Result<Horizon, Error> {
-        let (node, now_ms) = (&self.server.node, self.server.now().0);
+        let (node, mut now_ms) = (&self.server.node, self.server.now().0);
+        if self.server.process.site.role() == SiteRole::Demoted {
+            // The commands and transactions that were admitted before the demotion must end before the tip passes it.
+            node.await_blob_commands();
+            now_ms = self.server.oldest_lock_time().map_or(now_ms, |oldest| oldest.0.min(now_ms));
+        }
         let Some(cluster) = &node.cluster else {
             let position = datadir::backup::sync_journal(node)?.to_raw();
             let until_ms = if is_last { end_of(now_ms.div_euclid(1000)) } else { now_ms - 1 };
@@ -399,12 +425,13 @@ impl<'s> LogArchive<'s> {
     }
 
     /// Fails with `Diverged` if a member's journal has other writes than the end of `chain`. It has the entries up to there.
-    fn compare_end(&mut self, chain: &Chain) -> Result<(), Error> {
+    fn compare_end(&mut self, chain: &mut Chain) -> Result<(), Error> {
         let (node, tip) = (&self.server.node, chain.tip.end);
         // The mark of a single node has a checksum of its journal.
         if node.cluster.is_none() || self.compared == Some(tip) {
             return Ok(());
         }
+        chain.ensure_listed(&self.storage)?;
         for start in chain.starts.iter().rev().filter(|start| **start < tip.position).take(COMPARED_CHUNKS_MAX) {
             let compared = chain.chunk(&self.storage, *start).and_then(|chunk| {
                 let last = chunk.batches().last().map(|last| Fingerprint::of(last.position, &last.head, last.body));
@@ -478,7 +505,7 @@ impl<'s> LogArchive<'s> {
     fn follow(&mut self, chain: &mut Chain, horizon: Horizon, is_last: bool) -> Result<(), Error> {
         let unmoved = self.seen.filter(|(until_ms, _)| *until_ms == chain.tip.until_ms);
         let (_, since) = *self.seen.insert(unmoved.unwrap_or((chain.tip.until_ms, Instant::now())));
-        let patience = archive_interval(&self.server.settings) * STALLED_INTERVALS;
+        let patience = self.server.settings.archive_interval() * STALLED_INTERVALS;
         if is_last || patience < since.elapsed() {
             self.append(chain, horizon)
         } else {
@@ -545,6 +572,8 @@ impl<'s> LogArchive<'s> {
             chain.starts.push(start);
         }
         chain.tip.until_ms = chain.tip.until_ms.max(horizon.until_ms.unwrap_or(i64::MIN));
+        // A standby learns from this whether the primary knows fences, also if it is idle.
+        chain.tip.features = chain.tip.features.with(node.features.all());
         if chain.tip == before { Ok(()) } else { self.storage.replace(&chain.tip_path(), chain.tip.encode_end()) }
     }
 }

@@ -11,6 +11,7 @@
 //! | `archive.rs` | `--archive` on a single node, into a directory: copies the segments |
 //! | `log_reader.rs`, `log_writer.rs` | `--archive` in a cluster, or into a bucket: copy the committed batches |
 //! | `archived_blobs.rs` | adds the blob files to either archive |
+//! | `fence.rs` | refuses writes after a standby was promoted |
 //! | `sharing.rs` | finds members that do not share the archive |
 
 mod archive;
@@ -18,6 +19,7 @@ mod archived_blobs;
 mod blob_files;
 mod claims;
 mod earlier;
+pub mod fence;
 pub(crate) mod history;
 pub mod jobs;
 mod log_reader;

@@ -130,7 +130,7 @@ impl Schedule {
                 due = i64::MIN;
                 self.tenure = None;
             }
-            if server.must_forward() {
+            if server.must_forward() || server.process.site.role() == engine::role::SiteRole::Fenced {
                 // The leader reports on the backups.
                 status.lock().error = None;
                 *Status::of(server).backup_age.lock() = None;

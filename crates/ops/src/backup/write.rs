@@ -120,8 +120,13 @@ pub fn write(server: &Server, target: &Path, is_kept: bool) -> Result<Written, S
     storage.and_then(|storage| write_to(server, &storage, purpose)).map_err(|error| error.to_string())
 }
 
-/// Refuses a backup of a replica that has only a part of its primary's keys.
+/// Refuses a backup of a standby, and of a replica that has only a part of its primary's keys.
 pub(super) fn ensure_loaded(server: &Server) -> Result<(), Error> {
+    if server.process.site.is_standby() {
+        return Err(Error::Refused(
+            "a standby writes no backups; the archive that it follows has those of its primary".to_owned(),
+        ));
+    }
     if server.process.role.is_loading() { Err(Error::Refused(service::role::NOT_LOADED.to_owned())) } else { Ok(()) }
 }
 
@@ -450,7 +455,7 @@ impl<'d> Draft<'d> {
             }
             self.add(&file.path, is_linked)?;
         }
-        if node.cluster.is_some() || self.upload.is_some() {
+        if node.cluster.is_some() || self.upload.is_some() || server.settings.archives_log() {
             self.add_bytes(
                 POSITION_PATH,
                 &log_reader::position_of_backup(node, self.history, self.dir, end, copied_ms)?,

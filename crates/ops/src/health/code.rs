@@ -75,6 +75,10 @@ codes! {
         "Check the node's disk and CPU. If both are fine, save the log and restart the node.";
     ReplicationFailed, "replication-failed", Critical,
         "The keys are stale, so do not promote this server. Remove the cause, then run `REPLICAOF host port REPLACE`.";
+    StandbyStopped, "standby-stopped", Critical,
+        "The standby serves stale data, and lacks later writes if it is promoted. Remove the cause, or write a backup on the primary.";
+    Fenced, "fenced", Critical,
+        "Send the clients to the promoted standby. Export what you need of the last writes, then start this site empty, as a standby.";
     RequestsFailing, "requests-failing", Critical,
         "See the error and the server's log. In a cluster, `larder cluster shards` shows the leaders.";
     RequestsHanging, "requests-hanging", Critical,
@@ -119,6 +123,10 @@ codes! {
         "See the server's log for the reason. The data is safe in the journal, but the journal grows and a restart takes longer.";
     ArchiveFailing, "archive-failing", Warning,
         "Make the location in `archive` writable, and share it between all members. Until then, the data directory grows and point-in-time recovery lacks new writes.";
+    StandbyLagging, "standby-lagging", Warning,
+        "Check the primary's archive with `larder doctor`, and the standby's access to it. Give both the same `archive-interval`.";
+    Demoted, "demoted", Warning,
+        "Run `larder promote` on the standby, or `larder demote --undo` here.";
     BackupFailing, "backup-failing", Warning,
         "Check the free space and the permissions of the backup location. The server retries automatically.";
     BackupOld, "backup-old", Warning,

@@ -8,12 +8,14 @@ use crate::backup::status::Status;
 use crate::replicaof::ReplicaOf;
 use clients::failures::Failure;
 use config::SettingId;
+use engine::role::SiteRole;
 use journal::WriteFault;
 use service::Server;
 use service::allowance::{Allowance, Subject};
 use service::memory_limit::memory_limit;
+use service::server::site::StandbyProblem;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A larger difference between the system clock and the server time is reported, as in `contrib/alerts.yml`.
 const SKEW_MS_MAX: u64 = 2000;
@@ -22,6 +24,9 @@ const MEMORY_PERCENT_MAX: u128 = 95;
 const CLIENTS_PERCENT_MAX: u128 = 90;
 /// With less room for blobs, nearly all uploads fail.
 const BLOB_ROOM_BYTES_MIN: u64 = 1 << 20;
+/// A standby lags if it is behind by more than so many times `archive-interval`, and the time of a failover.
+const STANDBY_INTERVALS_MAX: u32 = 3;
+const STANDBY_SLACK: Duration = Duration::from_secs(10);
 const SECONDS_PER_DAY: i64 = 86_400;
 
 /// What cannot be read without waiting for the disk.
@@ -76,6 +81,7 @@ pub(super) fn check(server: &Arc<Server>, storage: StorageSample, report: &mut R
     checks.clients();
     checks.passwords();
     checks.replication();
+    checks.site();
     checks.archive();
     checks.backups();
     checks.clock();
@@ -246,6 +252,33 @@ impl Checks<'_> {
     }
 
     /// Each replica has an archiver of its own.
+    fn site(&mut self) {
+        let (server, site) = (self.server, &self.server.process.site);
+        match site.role() {
+            SiteRole::Primary => {}
+            SiteRole::Fenced => {
+                _ = self.report.add(Code::Fenced, None, "A standby was promoted, so writes are refused.".to_owned())
+            }
+            SiteRole::Demoted => {
+                _ = self.report.add(Code::Demoted, None, "The server is demoted, so writes are refused.".to_owned())
+            }
+            SiteRole::Standby => {
+                let (lag_ms, problem) = (server.standby_lag_ms().unwrap_or(0), site.progress.lock().problem.clone());
+                let (lag, detail) =
+                    (duration(lag_ms / 1000), problem.as_ref().map(|problem| problem.text().to_owned()));
+                let lag_max = server.settings.archive_interval() * STANDBY_INTERVALS_MAX + STANDBY_SLACK;
+                if matches!(problem, Some(StandbyProblem::Stopped(_))) {
+                    self.report
+                        .add(Code::StandbyStopped, None, format!("The standby has stopped, and is {lag} behind."))
+                        .detail = detail;
+                } else if lag_max.as_millis() < lag_ms.into() {
+                    self.report.add(Code::StandbyLagging, None, format!("The standby is {lag} behind.")).detail =
+                        detail;
+                }
+            }
+        }
+    }
+
     fn archive(&mut self) {
         if let Some(error) = self.replicas.iter().find_map(|replica| replica.archiving.lock().error.clone()) {
             let summary = format!("The journal{} cannot be archived.", self.of_node);

@@ -220,6 +220,7 @@ impl Server {
         }
         self.enforce_settings(&wanted);
         self.process.role.follow_row(wanted.get(ROLE_ROW).map(Vec::as_slice));
+        self.follow_demotion(&wanted);
         self.shards().other_servers().iter().for_each(|replica| replica.follow_role());
         (state.current, state.enforced) = (current, Some(wanted));
     }
@@ -322,6 +323,9 @@ impl Server {
         tx: &mut Tx<'_>,
         edit: impl FnOnce(&Rows) -> Result<Changes, CatalogError>,
     ) -> Result<(Arc<Rows>, Changes), CatalogError> {
+        if self.node.keyspace.is_standby() {
+            return Err(CatalogError::Standby);
+        }
         let stored = self.stored_rows(tx.catalog_partition())?;
         let mut rows = if stored.is_empty() { self.own_rows() } else { stored.clone() };
         let mut changes = edit(&rows)?;
@@ -354,6 +358,7 @@ impl Server {
     pub(crate) fn follow_role(&self) {
         let follows = self.process.role.get() != Role::Primary;
         self.node.keyspace.set_keeps_expired(follows || self.settings.import_mode() != 0);
+        self.follow_site_role();
     }
 
     /// Puts the role into the catalog, if other shards need it there. The other members receive it soon after the commit.
@@ -424,6 +429,7 @@ impl Server {
             let ids = [CATALOG_PARTITION];
             let begun = Tx::begin_command(&node.keyspace, &node.journal, &ids, || Needs::Leader, begin, &mut spare);
             let mut tx = begun.map_err(|barred| match barred {
+                BeginError::NotLeader if node.keyspace.is_standby() => CatalogError::Standby,
                 BeginError::NotLeader => CatalogError::NotLeader,
                 BeginError::Busy => CatalogError::Busy,
             })?;
@@ -439,6 +445,15 @@ impl Server {
             self.accept_rows(Arc::clone(&rows));
         }
         Ok((rows, changes))
+    }
+
+    /// Takes the rows that a standby has applied, if they are new. They must be durable.
+    pub fn accept_applied_rows(&self) -> Result<(), CatalogError> {
+        let partition = self.node.keyspace.lock(CATALOG_PARTITION);
+        if version(&self.committed_rows()) < self.stored_version(&partition)? && self.uses_catalog() {
+            self.accept_rows(Arc::new(self.stored_rows(&partition)?));
+        }
+        Ok(())
     }
 
     /// Takes the rows in this node's journal, if they are committed and differ from what it enforces.
@@ -624,6 +639,7 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), StartError> {
         }
     }
     if server.node.cluster.is_none()
+        && !server.process.site.is_standby()
         && let Err(error) = commit_pending(server).await
     {
         tracing::warn!(%error, "cannot store the changed users of the configuration; will retry");
@@ -663,6 +679,7 @@ async fn follow(server: Arc<Server>) {
 
 /// Creates a new cluster's catalog, commits changes of the configuration, and repeats failed writes of the file.
 async fn maintain(server: Arc<Server>) {
+    server.process.site.await_promotion().await;
     loop {
         let is_pending = server.process.catalog().state.lock().pending.is_some();
         let leads = server.node.cluster.as_ref().is_some_and(node::cluster::Cluster::serves);

@@ -262,6 +262,10 @@ impl Executor {
         if server.must_forward() || server.share() == Share::NONE {
             return Err(Stop::Elsewhere);
         }
+        let is_write = server.node.keyspace.is_standby() && matches!(request.kind, Kind::Prepare | Kind::Run);
+        if let Some(refusal) = engine::role::SiteRole::Standby.refusal().filter(|_| is_write) {
+            return Err(Error::text(refusal).into());
+        }
         let is_main = server.shard() == 0;
         if is_main && request.kind != Kind::Lock && !(commands.is_empty() && request.keys.is_empty()) {
             return Err(Truncated.into());

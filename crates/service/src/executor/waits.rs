@@ -493,6 +493,21 @@ impl Executor {
                     Err(_) => self.reply_error("ERR the backup was interrupted"),
                 }
             }
+            Await::Site(change) => {
+                let (server, protocol) = (server.shared_main(), self.session.protocol);
+                let run = move || {
+                    let mut out = Vec::new();
+                    server.operations().change_site(&server, change, &mut Reply::new(&mut out, protocol)).map(|()| out)
+                };
+                let changed = net::tasks::spawn_blocking(run).await;
+                // All earlier replies have been sent. The leader may have changed.
+                self.begin_turn();
+                match changed {
+                    Ok(Ok(reply)) => self.out.extend_from_slice(&reply),
+                    Ok(Err(error)) => self.reply_error(error.reply()),
+                    Err(_) => self.reply_error("ERR the command was interrupted; repeat it"),
+                }
+            }
             Await::Migration(ref request) => self.migrate((**request).clone(), transport).await?,
             Await::Snapshot => return self.send_snapshot(transport).await,
             Await::Unblock(client, how) => {

@@ -295,6 +295,14 @@ pub trait Operations: Send + Sync {
     /// Writes a backup into `target`, and then the reply of BACKUP. Blocks. The error is a sentence for the client.
     fn write_backup(&self, server: &Server, target: &Path, is_kept: bool, reply: &mut Reply<'_>) -> Result<(), String>;
 
+    /// Runs PROMOTE or DEMOTE, and then writes its reply. Blocks.
+    fn change_site(
+        &self,
+        server: &Arc<Server>,
+        change: engine::role::SiteChange,
+        reply: &mut Reply<'_>,
+    ) -> Result<(), engine::Error>;
+
     /// Writes all keys into an RDB file, for SYNC.
     fn write_rdb_file(&self, server: Arc<Server>) -> BoxFuture<'static, io::Result<RdbFile>>;
 

@@ -7,6 +7,7 @@ use crate::allowance::Allowances;
 use crate::hooks::Hooks;
 use crate::role::SharedRole;
 use crate::server::job_status::JobStatus;
+use crate::server::site::Site;
 use crate::shards::Shards;
 use crate::user_record::UserRecord;
 use clients::ClientRegistry;
@@ -46,6 +47,8 @@ pub struct Process {
     pub shards: Arc<Shards>,
     /// Whether the data follows a Redis primary.
     pub role: Arc<SharedRole>,
+    /// Whether this is a primary or a standby.
+    pub site: Site,
     /// Scheduled backups. Their time is that of the newest backup.
     pub scheduled_backups: Arc<Mutex<JobStatus>>,
     /// The room above `maxmemory` and the quotas after an upgrade.
@@ -79,6 +82,7 @@ impl Process {
             credentials,
             shards: Arc::default(),
             role: Arc::default(),
+            site: Site::default(),
             scheduled_backups: Arc::default(),
             allowances: Arc::default(),
             user_record: UserRecord::default(),

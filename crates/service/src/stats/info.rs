@@ -391,7 +391,21 @@ fn replication(ctx: &InfoContext<'_>, out: &mut String) {
     let node_id = u128::from_be_bytes(main.node.manifest.node_id);
     let view = ctx.host.cluster().map(|view| view.for_client(ctx.is_secure));
     let link = operations.map(|operations| operations.link_info(main)).unwrap_or_default();
+    let site_role = main.process.site.role();
     match &view {
+        // Proxies send writes to the server that says `role:master`.
+        _ if site_role.refusal().is_some() => {
+            let is_up = main.process.site.is_standby() && main.process.site.progress.lock().problem.is_none();
+            fields! { out,
+                "role": "slave",
+                "master_host": "",
+                "master_port": 0,
+                "master_link_status": if is_up { "up" } else { "down" },
+                "slave_priority": 0,
+                "slave_read_only": 1,
+                "connected_slaves": 0,
+            }
+        }
         _ if link.position.is_some() => out.push_str(&link.role_fields),
         Some(view) if !view.leads() => replica(main, view, out),
         Some(view) => leader(view, out),
@@ -415,6 +429,15 @@ fn replication(ctx: &InfoContext<'_>, out: &mut String) {
         "repl_backlog_histlen": 0,
     }
     out.push_str(&link.own_fields);
+    fields! { out, "site_role": site_role.name(), }
+    if let Some(lag_ms) = main.standby_lag_ms() {
+        let progress = main.process.site.progress.lock().clone();
+        fields! { out,
+            "standby_time_ms": progress.time_ms,
+            "standby_lag_ms": lag_ms,
+            "standby_error": progress.problem.as_ref().map_or("", |problem| problem.text()),
+        }
+    }
     shard_replicas(ctx, out);
 }
 

@@ -142,6 +142,9 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
             settings.data_dir().display()
         )));
     }
+    if node.keyspace.is_standby() {
+        return Err(Failure::Refused(format!("{} is a standby: promote it first", settings.data_dir().display())));
+    }
     if datadir::replicaof::follows_primary(&node) {
         let dir = settings.data_dir();
         return Err(Failure::Refused(format!("{} is a replica: run REPLICAOF NO ONE first", dir.display())));

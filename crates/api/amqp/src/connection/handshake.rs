@@ -181,6 +181,12 @@ impl AmqpConnection {
 
     async fn open(&mut self, name: &[u8]) -> Result<(), MethodError> {
         let broker = Arc::clone(&self.broker);
+        let site_role = broker.server.process.site.role();
+        if site_role.refusal().is_some() {
+            return Err(
+                Refusal::connection_forced(format!("this site is not the primary, but {}", site_role.name())).into()
+            );
+        }
         self.epoch = broker.server.leader_epoch();
         let is_loaded = !broker.server.must_forward() && broker.load().await;
         let (vhost, given, name) = (broker.vhost(name).filter(|_| is_loaded), name, String::from_utf8_lossy(name));

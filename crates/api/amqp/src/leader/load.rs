@@ -44,6 +44,10 @@ impl Broker {
     }
 
     async fn load_once(self: &Arc<Self>) -> bool {
+        // The topology in memory would not follow the records of the primary.
+        if self.server.process.site.is_standby() {
+            return false;
+        }
         let mut loaded = self.loaded.lock().await;
         let epoch = self.server.leader_epoch();
         let (dbs, had) = (self.server.whole_databases(), self.registry.read().dbs());

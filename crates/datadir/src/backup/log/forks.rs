@@ -60,6 +60,15 @@ impl Fork {
     }
 }
 
+/// As [`mixed_after`], with the notes in `storage`.
+pub(in crate::backup) fn read_mixed_after(
+    storage: &Storage,
+    stream: u128,
+    reach_ms: i64,
+) -> Result<Option<i64>, Error> {
+    Ok(mixed_after(&Fork::all(storage)?, stream, reach_ms))
+}
+
 /// A chunk with writes from before the start of its archiver, or from a time that its chain had already covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backlog {

@@ -18,6 +18,7 @@
 //! | `shards.rs` | what differs for the shards other than 0 |
 //! | `splits.rs` | recovery across a split |
 //! | `forks.rs` | where a cluster and its snapshot may both have written |
+//! | `fences.rs` | where a standby has taken over |
 //! | `markers.rs` | the members that do not share the archive |
 //! | `verify.rs` | `larder check` |
 //!
@@ -27,6 +28,7 @@
 //! - A chain that cannot be continued is left as it is. A new backup starts a new one.
 
 pub mod chunk;
+pub mod fences;
 pub mod forks;
 pub mod lineage;
 pub mod markers;
@@ -186,6 +188,8 @@ pub struct Chain {
     pub begun: i64,
     /// Where its chunks start, ascending.
     pub starts: Vec<u64>,
+    /// False if `starts` lacks the last chunks, which [`Chain::refresh`] does not look for.
+    is_listed: bool,
     /// The chunks that were archived long after their writes.
     backlogs: Vec<Backlog>,
     /// `None` unless it begins with the activation of its shard.
@@ -201,7 +205,17 @@ impl Chain {
     pub fn new(shard: u32, stream: u128, begun: i64) -> Chain {
         let dir = format!("{}/{stream:032x}.{}", shards::log_dir(shard), name_of(begun));
         let (starts, backlogs) = Default::default();
-        Chain { dir, stream, begun, starts, backlogs, origin: None, tip: Head::default(), damage: None }
+        Chain {
+            dir,
+            stream,
+            begun,
+            starts,
+            is_listed: true,
+            backlogs,
+            origin: None,
+            tip: Head::default(),
+            damage: None,
+        }
     }
 
     /// The chains of a shard, oldest first. They are not loaded yet.
@@ -229,18 +243,58 @@ impl Chain {
         self.starts = names.iter().filter_map(start).collect();
         self.backlogs = names.iter().filter_map(|name| Backlog::parse(name)).collect();
         self.origin = names.iter().find_map(|name| Origin::parse(name));
-        (self.tip, self.damage) = (tip.unwrap_or_default(), None);
+        (self.tip, self.damage, self.is_listed) = (tip.unwrap_or_default(), None, true);
         // A writer may have stopped between a chunk and the tip, or a slow one may have written an old tip.
-        for start in self.starts.iter().rev().take_while(|start| self.tip.end.position <= **start) {
-            match read_chunk(storage, &self.chunk_path(*start)) {
+        let unconfirmed = self.starts.partition_point(|start| *start < self.tip.end.position);
+        for index in (unconfirmed..self.starts.len()).rev() {
+            match read_chunk(storage, &self.chunk_path(self.starts[index])) {
                 Err(Error::Damaged(problem)) => self.damage = Some(problem),
-                read => return Ok(Chain { tip: read?.head, ..self.clone() }),
+                read => {
+                    let tip = read?.head;
+                    return Ok(Chain { tip, ..self });
+                }
             }
         }
         if tip.is_none() && self.damage.is_none() {
             self.damage = Some(Error::damaged(&storage.locate(&self.tip_path()), "missing or damaged").to_string());
         }
         Ok(self)
+    }
+
+    /// As [`Chain::load`], but if `known` is this chain as it was loaded earlier, it reads only the end. So the cost of a round does
+    /// not grow with the archive.
+    pub fn refresh(self, storage: &Storage, known: Option<Chain>) -> Result<Chain, Error> {
+        let is_usable = |known: &Chain| known.dir == self.dir && known.damage.is_none() && !known.starts.is_empty();
+        let Some(mut known) = known.filter(is_usable) else { return self.load(storage) };
+        match self.read_tip(storage)? {
+            Some(tip)
+                if known.tip.end.position <= tip.end.position && !self.has_chunk(storage, tip.end.position)? =>
+            {
+                known.is_listed &= known.tip.end == tip.end;
+                Ok(Chain { tip, ..known })
+            }
+            _ => self.load(storage),
+        }
+    }
+
+    /// Finds the chunks that other members have added since it was loaded.
+    pub fn ensure_listed(&mut self, storage: &Storage) -> Result<(), Error> {
+        if !self.is_listed {
+            self.starts = self.clone().load(storage)?.starts;
+            self.starts.retain(|start| *start < self.tip.end.position);
+            self.is_listed = true;
+        }
+        Ok(())
+    }
+
+    /// What its file `TIP` says, if that is intact. There may be a later chunk.
+    pub(super) fn read_tip(&self, storage: &Storage) -> Result<Option<Head>, Error> {
+        read_head(storage, &self.tip_path())
+    }
+
+    /// Whether a chunk starts at `start`.
+    pub(super) fn has_chunk(&self, storage: &Storage, start: u64) -> Result<bool, Error> {
+        storage.exists(&self.chunk_path(start))
     }
 
     /// The file that says where it ends.

@@ -1,7 +1,7 @@
 //! Appends the batches of a chain to the copy of a backup.
 
 use super::Chain;
-use super::splits::{self, Child, Origin, Parent};
+use super::splits::{self, Child, Origin, Parent, Steps};
 use crate::backup::appender::Appender;
 use crate::backup::blob_archive::{self, Named};
 use crate::backup::destination::Destination;
@@ -11,7 +11,6 @@ use crate::backup::storage::Storage;
 use base::{BlobFileId, TimeMs};
 use node::OpenError;
 use node::manifest::Features;
-use node::stored_share::each_catalog_row;
 use replication::LogEnd;
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,8 +25,8 @@ pub(super) struct Found {
     pub(super) features: Features,
     /// The shards that were split off.
     pub(super) children: Vec<Child>,
-    /// The new shards in the catalog, each with the time from which it is named as serving.
-    pub(super) planned: BTreeMap<u32, Option<TimeMs>>,
+    /// Only the rows of the catalog.
+    pub(super) steps: Steps,
 }
 
 /// Continues a copy of a backup with the batches of a chain.
@@ -87,12 +86,9 @@ impl Replay<'_> {
                     self.found.children.push(Child::create(destination, &parent, (shard, origin.share), (head, body))?);
                     out = Appender::open(&dir, Some(log_end))?;
                 }
-                each_catalog_row(head, body, |name, value| {
-                    if let Some((shard, is_complete)) = sharding::shard_in_row(name, value) {
-                        let published = self.found.planned.entry(shard).or_default();
-                        *published = published.or(is_complete.then_some(head.time));
-                    }
-                });
+                for row in splits::listed_shards(head, body) {
+                    self.found.steps.note_row(row, head.time);
+                }
                 out.push(*head, body).map_err(OpenError::from)?;
                 let mut named = Named::default();
                 named.note(head, body);

@@ -10,8 +10,8 @@ use super::chunk::{Head, Mark};
 use super::forks::{self, Backlog, Fork};
 use super::lineage::{Comparison, Lineage};
 use super::replay::{Found, Replay};
-use super::splits::{Child, Origin};
-use super::{Backup, Chain, POSITION_PATH, shards};
+use super::splits::{Child, Origin, Steps};
+use super::{Backup, Chain, POSITION_PATH, fences, shards};
 use crate::backup::checksum::Checksum;
 use crate::backup::destination::Destination;
 use crate::backup::error::{At, Error};
@@ -42,6 +42,14 @@ struct Choice {
     gap: Option<String>,
 }
 
+/// The chain that continues one shard of a backup.
+pub(in crate::backup) struct Continuation<'c> {
+    pub(in crate::backup) shard: u32,
+    pub(in crate::backup) chain: &'c Chain,
+    /// Where the backup ends.
+    pub(in crate::backup) position: u64,
+}
+
 /// The backups and log archives in a storage.
 #[derive(Clone)]
 pub struct LogInventory<'s> {
@@ -52,19 +60,27 @@ pub struct LogInventory<'s> {
     /// The same for each other shard that has chains.
     pub(super) shards: BTreeMap<u32, LogInventory<'s>>,
     forks: Vec<Fork>,
+    /// The last millisecond of each history from which a standby has taken over.
+    ends: BTreeMap<u128, i64>,
 }
 
 impl<'s> LogInventory<'s> {
     /// Reads the positions of all backups, and the ends of all archives.
     pub fn read(storage: &'s Storage) -> Result<LogInventory<'s>, Error> {
-        let (backups, mut others) = (Backup::all(storage)?, BTreeMap::new());
+        let (mut backups, mut others, ends) = (Backup::all(storage)?, BTreeMap::new(), fences::ends(storage)?);
+        let end_of = |backup: &Backup| ends.get(&backup.head?.stream).copied();
+        backups.retain(|backup| end_of(backup).is_none_or(|end_ms| backup.taken * 1000 - 1 <= end_ms));
         for shard in shards::archived(storage)? {
             let backups = backups.iter().filter_map(|backup| backup.of_shard(shard)).collect();
             let chains = Chain::all(storage, shard)?;
-            others.insert(shard, LogInventory { storage, backups, chains, shards: BTreeMap::new(), forks: Vec::new() });
+            let (shards, forks, ends) = Default::default();
+            others.insert(shard, LogInventory { storage, backups, chains, shards, forks, ends });
         }
-        let chains = Chain::all(storage, 0)?;
-        Ok(LogInventory { storage, backups, chains, shards: others, forks: Fork::all(storage)? })
+        let mut chains = Chain::all(storage, 0)?;
+        for chain in &mut chains {
+            chain.tip.until_ms = chain.tip.until_ms.min(ends.get(&chain.stream).copied().unwrap_or(i64::MAX));
+        }
+        Ok(LogInventory { storage, backups, chains, shards: others, forks: Fork::all(storage)?, ends })
     }
 
     /// Forgets the backups and archives of all streams but `history`, if that is given.
@@ -216,6 +232,30 @@ impl<'s> LogInventory<'s> {
         Err(Error::foreign_base(&self.storage.locate(&first.base.name)))
     }
 
+    /// The newest backup that the newest chain of each of its shards continues, or will when it has grown. Each chain comes with
+    /// its shard and the position of the backup. `scratch_dir` has no data.
+    pub(in crate::backup) fn followed_base(
+        &self,
+        scratch_dir: &Path,
+    ) -> Result<Option<(&Backup, Vec<Continuation<'_>>)>, Error> {
+        for backup in self.backups.iter().rev().filter(|backup| !self.is_doubtful(backup)) {
+            let of_shard = |shard: &u32| self.shards.get(shard)?.continuation(*shard, &backup.of_shard(*shard)?);
+            let chains: Option<Vec<_>> =
+                [self.continuation(0, backup)].into_iter().chain(backup.shards.keys().map(of_shard)).collect();
+            if let Some(chains) = chains
+                && self.lineage(backup, scratch_dir)? != Lineage::Different
+            {
+                return Ok(Some((backup, chains)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn continuation(&self, shard: u32, part: &Backup) -> Option<Continuation<'_>> {
+        let chain = self.newest_chain(part)?;
+        Some(Continuation { shard, chain, position: chain.position_of(part)? })
+    }
+
     /// The directories of the chains that continue the shards of `backup`.
     fn chains_of(&self, backup: &Backup) -> Vec<Option<&str>> {
         let others = self.other_chains(backup).into_iter();
@@ -309,6 +349,10 @@ impl<'s> LogInventory<'s> {
         let dir = self.storage.locate(&base.name);
         let gap =
             found.is_none().then(|| format!("no archive continues {}, so later writes are missing", dir.display()));
+        if let Some(end_ms) = base.head.and_then(|head| self.ends.get(&head.stream)) {
+            let state = format!("to the state at {}, when a standby took over", Until::Millisecond(*end_ms));
+            return Ok(Some(Choice { base: base.clone(), time: TimeMs(*end_ms), state, gap }));
+        }
         Ok(Some(Choice { base: base.clone(), time: TimeMs(i64::MAX), state, gap }))
     }
 
@@ -338,8 +382,8 @@ impl<'s> LogInventory<'s> {
             )
         }));
         let time = mixed_after.map_or(time, TimeMs);
-        let (origins, children, planned) = (self.origins(base), BTreeMap::new(), BTreeMap::new());
-        let mut recovery = Recovery { inventory: self, base, time, ends, origins, children, planned };
+        let (origins, steps) = (self.origins(base), Steps::default());
+        let mut recovery = Recovery { inventory: self, base, time, ends, origins, steps };
         for (shard, head) in base.shards.iter().filter(|_| is_replayed) {
             let log_end = LogEnd { index: head.end.position, term: head.end.check };
             recovery.continue_shard((*shard, log_end), None, &mut destination, &mut restored)?;
@@ -347,7 +391,7 @@ impl<'s> LogInventory<'s> {
         if let (Some(chain), Some(head), true) = (self.chain_of(base), base.head, is_replayed) {
             recovery.continue_main((chain, head), &mut manifest, &mut destination, &mut restored)?;
         }
-        if let Some(split) = recovery.partial_split() {
+        if let Some(split) = recovery.steps.first_partial(|shard| base.shards.contains_key(&shard)) {
             drop(destination);
             let time = TimeMs(self.reach_ms(base).clamp(base.first_ms().min(split.0 - 1), split.0 - 1));
             let until = Until::Millisecond(time.0);
@@ -440,22 +484,10 @@ struct Recovery<'r> {
     /// The shards that end earlier, because they share transactions with others.
     ends: BTreeMap<u32, TimeMs>,
     origins: BTreeMap<u32, Origin>,
-    /// When each new shard was split off.
-    children: BTreeMap<u32, TimeMs>,
-    /// See [`Found::planned`].
-    planned: BTreeMap<u32, Option<TimeMs>>,
+    steps: Steps,
 }
 
 impl Recovery<'_> {
-    /// The earliest step of a split whose previous step is missing. The archives of the parent and of shard 0 may end at different
-    /// times, and the clocks of their leaders may differ.
-    fn partial_split(&self) -> Option<TimeMs> {
-        let unplanned = self.children.iter().filter(|(shard, _)| !self.planned.contains_key(shard));
-        let is_known = |shard| self.children.contains_key(shard) || self.base.shards.contains_key(shard);
-        let undecided = self.planned.iter().filter(|(shard, _)| !is_known(*shard)).filter_map(|(_, at)| *at);
-        unplanned.map(|(_, at)| *at).chain(undecided).min()
-    }
-
     fn time_of(&self, shard: u32) -> TimeMs {
         self.ends.get(&shard).map_or(self.time, |end| self.time.min(*end))
     }
@@ -492,8 +524,8 @@ impl Recovery<'_> {
         if is_member {
             enable(replay.found.features, destination)?;
         }
-        let Found { children, planned, .. } = replay.found;
-        self.planned = planned;
+        let Found { children, steps, .. } = replay.found;
+        self.steps.planned = steps.planned;
         self.continue_children(&children, manifest, destination, restored)
     }
 
@@ -538,7 +570,7 @@ impl Recovery<'_> {
     ) -> Result<(), Error> {
         let manifest = Manifest { features: parent.features.without(Features::BLOBS), ..*parent };
         for child in children {
-            self.children.insert(child.shard, child.time);
+            self.steps.decided.insert(child.shard, child.time);
             let relative = dir_of(Path::new(""), child.shard);
             destination.add_file(relative.join(MANIFEST_PATH))?;
             write_atomically(&destination.dir.join(relative), MANIFEST_PATH, &manifest.encode())?;
@@ -567,7 +599,7 @@ pub fn restore_alone(storage: &Storage, name: &str, data_dir: &Path) -> Result<R
 }
 
 /// Copies all files of a backup but its manifest, which it returns.
-fn fetch_backup(
+pub(in crate::backup) fn fetch_backup(
     storage: &Storage,
     name: &str,
     data_dir: &Path,

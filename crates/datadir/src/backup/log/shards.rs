@@ -87,21 +87,28 @@ impl Backup {
 /// The earliest time up to which the newest chains of these shards go, in the history whose shard 0 has `stream`. `None` if one
 /// has none.
 pub fn reach_ms(storage: &Storage, stream: u128, shards: &[u32]) -> Result<Option<i64>, Error> {
+    Ok(tip_times(storage, stream, shards)?.map(|times| times.into_iter().fold(i64::MAX, i64::min)))
+}
+
+/// As [`reach_ms`], with the time of each shard. They may include shard 0.
+pub fn tip_times(storage: &Storage, stream: u128, shards: &[u32]) -> Result<Option<Vec<i64>>, Error> {
     if shards.is_empty() {
-        return Ok(Some(i64::MAX));
+        return Ok(Some(Vec::new()));
     }
     // Only a backup tells which streams the shards of a history have. It is read only if there is a choice.
     let is_shared = Chain::list(storage, 0)?.iter().any(|chain| chain.stream != stream);
     let backups = if is_shared { Backup::all(storage)? } else { Vec::new() };
     let newest = backups.iter().rfind(|backup| backup.head.is_some_and(|head| head.stream == stream));
-    let mut reach_ms = i64::MAX;
+    let mut times = Vec::new();
     for shard in shards {
-        let own = newest.and_then(|backup| backup.shards.get(shard)).map(|head| head.stream);
+        let own =
+            if *shard == 0 { Some(stream) } else { newest.and_then(|backup| Some(backup.shards.get(shard)?.stream)) };
         let is_own = |chain: &Chain| !is_shared || own == Some(chain.stream);
         let Some(chain) = Chain::list(storage, *shard)?.into_iter().rfind(is_own) else { return Ok(None) };
-        reach_ms = reach_ms.min(chain.load(storage)?.tip.until_ms);
+        let tip = chain.read_tip(storage)?.map_or_else(|| chain.load(storage).map(|chain| chain.tip), Ok)?;
+        times.push(tip.until_ms);
     }
-    Ok(Some(reach_ms))
+    Ok(Some(times))
 }
 
 /// The shards of the transactions with shard 0 that a chain has committed after `time_ms`, or shortly before.

@@ -30,7 +30,7 @@ use node::cluster::files::COPIED_DIRS;
 use node::key_files::is_key_file;
 use node::stored_share::each_catalog_row;
 use replication::{FEATURES_PATH, LogEnd, MEMBERS_PATH, VOTE_PATH};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use values::databases::{CATALOG_DB, LIBRARY_DB};
@@ -71,8 +71,50 @@ impl Origin {
 
 /// Whether a chain of `shard` begins with its activation, in the history whose shard 0 has `stream`.
 pub fn has_origin(storage: &Storage, shard: u32, stream: u128) -> Result<bool, Error> {
+    Ok(chain_with_origin(storage, shard, stream)?.is_some())
+}
+
+/// That chain.
+pub(in crate::backup) fn chain_with_origin(
+    storage: &Storage,
+    shard: u32,
+    stream: u128,
+) -> Result<Option<Chain>, Error> {
     let mut chains = Chain::all(storage, shard)?.into_iter();
-    Ok(chains.any(|chain| chain.origin.is_some_and(|origin| origin.stream == stream)))
+    Ok(chains.find(|chain| chain.origin.is_some_and(|origin| origin.stream == stream)))
+}
+
+/// The steps of splits that a recovery has come across.
+#[derive(Default)]
+pub(in crate::backup) struct Steps {
+    /// The new shards in the catalog, each with the time from which it is named as serving.
+    pub(in crate::backup) planned: BTreeMap<u32, Option<TimeMs>>,
+    /// When each new shard was split off.
+    pub(in crate::backup) decided: BTreeMap<u32, TimeMs>,
+}
+
+impl Steps {
+    /// Notes that the catalog has a row for `shard` at `time`.
+    pub(in crate::backup) fn note_row(&mut self, (shard, is_complete): (u32, bool), time: TimeMs) {
+        let published = self.planned.entry(shard).or_default();
+        *published = published.or(is_complete.then_some(time));
+    }
+
+    /// The earliest step whose previous step is missing. The archives of the parent and of shard 0 may end at different times, and
+    /// the clocks of their leaders may differ. `existed` tells the shards that need no decision.
+    pub(in crate::backup) fn first_partial(&self, existed: impl Fn(u32) -> bool) -> Option<TimeMs> {
+        let unplanned = self.decided.iter().filter(|(shard, _)| !self.planned.contains_key(shard));
+        let is_known = |shard: &u32| self.decided.contains_key(shard) || existed(*shard);
+        let undecided = self.planned.iter().filter(|(shard, _)| !is_known(shard)).filter_map(|(_, at)| *at);
+        unplanned.map(|(_, at)| *at).chain(undecided).min()
+    }
+}
+
+/// The shards that a record of shard 0 lists in the catalog, and whether each serves.
+pub(in crate::backup) fn listed_shards(head: &RecordHead, body: &[u8]) -> Vec<(u32, bool)> {
+    let mut listed = Vec::new();
+    each_catalog_row(head, body, |name, value| listed.extend(sharding::shard_in_row(name, value)));
+    listed
 }
 
 /// The share and the child that a record stores.
@@ -93,7 +135,7 @@ pub fn activated_share(head: &RecordHead, body: &[u8]) -> Option<Share> {
 }
 
 /// The child whose split a record of its parent decides.
-pub(super) fn decided_child(head: &RecordHead, body: &[u8]) -> Option<u32> {
+pub fn decided_child(head: &RecordHead, body: &[u8]) -> Option<u32> {
     stored_in(head, body).1
 }
 
@@ -107,7 +149,7 @@ pub(super) fn refusal(time: TimeMs) -> Error {
 }
 
 /// A shard that a recovery has split off.
-pub(super) struct Child {
+pub(in crate::backup) struct Child {
     pub(super) shard: u32,
     pub(super) time: TimeMs,
     pub(super) log_end: LogEnd,
@@ -133,13 +175,22 @@ impl Child {
         let relative = dir_of(Path::new(""), shard);
         copy_files(destination, parent.relative, &relative)?;
         let dir = destination.dir.join(&relative);
-        let (versions, blob_files) = read_tail(&dir, parent.partition_count)?;
-        let mut child = Child { shard, time: head.time, log_end: parent.log_end, versions };
-        let mut out = Appender::open(&dir, Some(parent.log_end))?;
+        let child = Child::split_copy(&dir, (parent.log_end, parent.partition_count), (shard, share), (head, body));
+        destination.add_segments(&relative).and(child)
+    }
+
+    /// Turns `dir`, which is a copy of the parent with this end of the log, into the directory of `shard`.
+    pub(in crate::backup) fn split_copy(
+        dir: &Path,
+        (log_end, partition_count): (LogEnd, u16),
+        (shard, share): (u32, Share),
+        (head, body): (&RecordHead, &[u8]),
+    ) -> Result<Child, Error> {
+        let (versions, blob_files) = read_tail(dir, partition_count)?;
+        let mut child = Child { shard, time: head.time, log_end, versions };
+        let mut out = Appender::open(dir, Some(log_end))?;
         let written = child.write_split(&mut out, share, &moved_tables(head, body), &blob_files);
-        let closed = written.and_then(|()| out.close());
-        destination.add_segments(&relative)?;
-        child.log_end = closed.map_err(OpenError::from)?.unwrap_or(parent.log_end);
+        child.log_end = written.and_then(|()| out.close()).map_err(OpenError::from)?.unwrap_or(log_end);
         Ok(child)
     }
 

@@ -76,6 +76,8 @@ pub struct Retries {
     state: Mutex<State>,
     /// Hears of outages.
     pub observer: Option<Observer>,
+    /// A shorter limit for outages, for a caller that repeats its work anyway.
+    pub outage_max: Option<Duration>,
 }
 
 impl Retries {
@@ -115,7 +117,7 @@ impl Retries {
         state.was_reached |= was_reached;
         let lasted = state.failing_since.get_or_insert_with(Instant::now).elapsed();
         let limit = if state.was_reached { OUTAGE_MAX } else { UNREACHABLE_MAX };
-        if limit <= lasted {
+        if self.outage_max.map_or(limit, |outage_max| outage_max.min(limit)) <= lasted {
             return Err(io::Error::new(io::ErrorKind::TimedOut, format!("no retry has succeeded: {error}")));
         }
         let is_long = REPORT_AFTER <= lasted || error.kind() == io::ErrorKind::TimedOut;

@@ -28,7 +28,10 @@ impl Quotas {
 pub(crate) fn make_room(engine: Engine<'_>, moment: &Moment, scratch: &mut Scratch) {
     let Engine { keyspace, journal, host, .. } = engine;
     // On a full disk or a replica, the write is refused anyway.
-    if !moment.refuse_growth.is_none_or(keyspace::Shortage::is_of_memory) || host.role() != Role::Primary {
+    if !moment.refuse_growth.is_none_or(keyspace::Shortage::is_of_memory)
+        || host.role() != Role::Primary
+        || host.site_role().refusal().is_some()
+    {
         return;
     }
     for (db, limit) in host.users().quotas().evicting_limits().filter(|(db, _)| keyspace.share().has_db(*db)) {

@@ -40,6 +40,15 @@ pub(crate) fn close(node: &Node) {
     Performer::new(node).set_closed(true);
 }
 
+/// Ends the standby of a member that leads a group of one. It begins to serve once more, with open partitions.
+pub(crate) fn serve_after_standby(node: &Node) {
+    let performer = Performer::new(node);
+    performer.set_closed(true);
+    node.keyspace.set_standby(false);
+    // Only a raise can fail.
+    _ = performer.serve(node.journal.term(), 0);
+}
+
 /// Whether an action neither waits for a partition nor syncs a file, so that any thread may perform it.
 pub(super) fn is_quick(action: &Action) -> bool {
     matches!(
@@ -203,7 +212,7 @@ impl<'n> Performer<'n> {
         record_end();
         cluster.is_open.store(false, Ordering::Release);
         for id in node.keyspace.ids() {
-            node.keyspace.lock(id).is_closed = is_closed;
+            node.keyspace.lock(id).is_closed = is_closed || node.keyspace.is_standby();
         }
         record_end();
         cluster.is_open.store(!is_closed, Ordering::Release);
@@ -215,7 +224,8 @@ impl<'n> Performer<'n> {
         node.journal.set_term(term);
         // The versions of a shard that is being filled must follow the parent's. Its activation raises them.
         if 0 < raise && !node.is_being_filled() {
-            self.raise_versions(term, raise)?;
+            // Those of a standby follow the primary's. It still needs the record, whose commit passes the end of the recovered journal.
+            self.raise_versions(term, if node.keyspace.is_standby() { 0 } else { raise })?;
         }
         if node.keyspace.ids().any(|id| node.keyspace.lock(id).has_annotations()) {
             node.keyspace.follow_annotations();

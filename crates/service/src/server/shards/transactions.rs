@@ -100,7 +100,8 @@ impl Server {
     /// must be closed.
     pub fn follow_leadership(&self) {
         let (node, transactions, epoch) = (&self.node, &self.transactions, self.node.leader_epoch());
-        if std::mem::replace(&mut *transactions.epoch.lock(), epoch) == epoch {
+        // The records of a standby's primary end the intents, or else the promotion does.
+        if node.keyspace.is_standby() || std::mem::replace(&mut *transactions.epoch.lock(), epoch) == epoch {
             return;
         }
         transactions.kept_replies.lock().clear();
@@ -143,6 +144,11 @@ impl Server {
             sleep(RECOVERY_PAUSE).await;
             server.transactions.is_recovering.store(false, Ordering::Release);
         });
+    }
+
+    /// When the oldest transaction with a lock in this shard has taken it.
+    pub fn oldest_lock_time(&self) -> Option<TimeMs> {
+        self.transactions.participant.lock().lock_times().min()
     }
 
     /// The transactions that have locks in the shards that this node leads.
@@ -197,8 +203,10 @@ impl Server {
             if let Ok(ticket) = timeout(STALLED_WAIT_MAX, &mut acquired).await {
                 return Ok(ticket);
             }
-            let oldest = self.transactions.participant.lock().lock_times().min();
-            if oldest.is_some_and(|oldest| oldest.0 + (LEADER_WAIT_MAX.as_millis() as i64) < self.now().0) {
+            if self
+                .oldest_lock_time()
+                .is_some_and(|oldest| oldest.0 + (LEADER_WAIT_MAX.as_millis() as i64) < self.now().0)
+            {
                 return Err(LOCKED);
             }
         }

@@ -1,0 +1,148 @@
+"""A standby of a cluster, through failovers and splits."""
+
+import contextlib
+import random
+import shlex
+import shutil
+import time
+
+import pytest
+
+from tests.harness import Background, Cluster, wait_until
+from tests.harness.features import start_forwarding_cluster
+from tests.harness.health import findings, wait_for_finding
+from tests.harness.shards import detach, spread, wait_until_settled
+from tests.operations.backups import take_backup
+from tests.operations.recovery import wait_for_base
+from tests.operations.sites import COUNTERS, OFTEN, Orders, catch_up, is_read_only, new_standby, promote, site_tool
+from tests.permissions.driver import PASSWORD, World
+from tests.permissions.table_resp import Resp
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def cluster(start_cluster, tmp_path):
+    cluster = start_cluster(OFTEN, "--partitions 4 --archive", tmp_path)
+    wait_for_base(cluster.leader())
+    return cluster
+
+
+@pytest.fixture
+def standby(cluster, tmp_path):
+    with new_standby(tmp_path, of_cluster=True) as server:
+        server.start()
+        yield server
+
+
+def test_a_standby_repeats_splits_while_it_is_killed(cluster, standby):
+    node = cluster.follower()
+    assert node.call("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all") == b"OK"
+    assert node.call("EVAL", "redis.call('SELECT', 1); return redis.call('SET', 'key', 'detached')", 0) == b"OK"
+    with Orders(node) as orders:
+        orders.await_progress()
+        splits = Background(lambda: (detach(cluster, 1), spread(cluster, 0, 4)))
+        while not splits.done():
+            time.sleep(random.uniform(0, 3))
+            standby.restart(kill=True)
+        orders.await_progress()
+    catch_up(standby, node)
+    assert orders.check(standby) == len(orders.times_ms)
+    assert standby.log().count("loading a") == 1 and len(list(standby.dir.glob("shards/*"))) == 5
+    with standby.connect("app", "secret") as client:
+        assert client.pipeline([("SELECT", 1), ("GET", "key"), ("DBSIZE",)]) == [b"OK", b"detached", 1]
+
+    promote(standby)
+    with standby.connect() as client:
+        assert orders.commit(client, len(orders.times_ms) + 1)[-1] == len(orders.times_ms) + 1
+    for member in cluster.nodes:
+        wait_until(lambda member=member: member.info("replication")["site_role"] == "fenced", "the member is fenced")
+        assert is_read_only(member.call("MSET", *(word for key in COUNTERS for word in (key, 0))))
+
+
+@pytest.mark.elections
+def test_a_standby_follows_a_failover_and_takes_over_with_whole_commits(cluster, standby):
+    spread(cluster, 0, 2)
+    leader = cluster.leader()
+    with Orders(cluster.follower()) as orders:
+        orders.await_progress()
+        leader.kill()
+        orders.await_progress(20)
+        catch_up(standby, cluster.leader())
+        time.sleep(random.uniform(0, 1))
+        for node in cluster.running():
+            node.kill()
+    time_ms = promote(standby)
+    assert 20 < orders.check(standby, time_ms)
+    leader.start()
+    assert leader.info("replication")["site_role"] == "fenced"
+
+
+def test_a_planned_switch_loses_nothing_and_the_waiting_peers_join(cluster, tmp_path):
+    spread(cluster, 0, 2)
+    with Cluster(OFTEN, "--standby-of", tmp_path, size=0, elections=True) as second:
+        for node in second.create_peers(3):
+            node.spawn()
+        standby = min(second.nodes, key=lambda node: node.cluster_port)
+        with Orders(cluster.leader()) as orders:
+            wait_until(standby.is_serving, "the first peer is the standby")
+            orders.await_progress()
+            assert [node for node in second.nodes if node.is_ready()] == [standby]
+            demoted = site_tool(cluster.follower(), "demote")
+            assert demoted.returncode == 0, demoted
+            for node in cluster.nodes:
+                node.kill()
+        promote(standby)
+        second.wait_until_whole()
+        wait_until_settled(second)
+        assert {orders.check(node) for node in second.nodes} == {len(orders.times_ms)}
+        for node in second.nodes:
+            node.restart()
+            assert node.call("INCR", "restarts") == node.number
+
+
+def test_no_command_changes_a_standby_with_a_spread_database(cluster, standby):
+    assert cluster.leader().call("ACL", "SETUSER", "admin", "on", f">{PASSWORD}", "~*", "&*", "+@all") == b"OK"
+    world = World(cluster.leader())
+    Resp().reset(world)
+    world.values["sha"] = world.call("SCRIPT", "LOAD", "return 1").decode()
+    world.call("DEL", "queue")
+    spread(cluster, 0, 2)
+    catch_up(standby, world.server)
+    for row in Resp.rows:
+        name, *arguments = shlex.split(world.fill(row.request))
+        if name not in ("PROMOTE", "SHUTDOWN", "SYNC"):
+            for commands in ([], [("MULTI",), ("MGET", *COUNTERS)]):
+                with standby.connect() as client, contextlib.suppress(EOFError, OSError):
+                    client.pipeline([*commands, [*name.split("|"), *arguments], *([("EXEC",)] if commands else [])])
+    # A write of its own would have taken a version, and the standby would then stop.
+    world.call("MSET", *(word for number in range(100) for word in (number, number)))
+    world.call("ACL", "SETUSER", "later")
+    catch_up(standby, world.server)
+    assert standby.call("DBSIZE") == world.call("DBSIZE") and "standby-stopped" not in findings(standby)
+
+
+def test_a_shard_without_its_archive_stops_the_standby_until_the_next_backup(cluster, standby, tmp_path):
+    with Orders(cluster.leader()) as orders:
+        spread(cluster, 0, 2)
+        catch_up(standby, cluster.leader())
+        shutil.rmtree(tmp_path / "log/shards/0002")
+        take_backup(cluster.leader(), tmp_path)
+        orders.await_progress()
+    catch_up(standby, cluster.leader())
+    assert orders.check(standby) == len(orders.times_ms) and "loading a newer backup" in standby.log()
+
+
+def test_a_primary_that_is_not_upgraded_needs_force(start_cluster, tmp_path):
+    cluster = start_forwarding_cluster(start_cluster, size=1)
+    (node,) = cluster.nodes
+    node.flags += [*OFTEN.split(), "--archive", str(tmp_path)]
+    node.restart()
+    assert node.call("SET", "key", "value") == b"OK" and "upgrade" in site_tool(node, "demote").stderr
+    with new_standby(tmp_path, of_cluster=True) as standby:
+        standby.start()
+        catch_up(standby, node)
+        assert "ignores the fence" in site_tool(standby, "promote").stderr
+        promote(standby, "--force")
+        assert standby.call("GET", "key") == b"value"
+    wait_for_finding(node, "fenced")
