@@ -183,6 +183,11 @@ groups:
         annotations:
           finding: certificate-expiring
           summary: "A TLS certificate of {{ $labels.instance }} expires soon. Renew it"
+      - alert: LarderCertificateExpiringSoon
+        expr: (larder_certificate_expiry_timestamp_seconds - time() > 0) < 3 * 86400
+        labels: { severity: critical }
+        annotations:
+          summary: "A TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Renew it"
       - alert: LarderCertificateExpired
         expr: larder_health_findings{code="certificate-expired"} > 0
         labels: { severity: critical }

@@ -64,3 +64,12 @@ def test_the_archive_of_an_idle_server_does_not_age(start_server, start_cluster,
     )
     # The rule ignores a node for which this is 0.
     assert [metrics(one).get("cluster_leads") for one in (single, leader)] == [None, 1]
+
+
+@needs_promtool
+@pytest.mark.long
+def test_a_certificate_alerts_in_its_last_three_days(tmp_path):
+    days = {"expired": 0, "soon": 2, "later": 4}
+    name = "larder_certificate_expiry_timestamp_seconds"
+    series = {f'{name}{{instance="{instance}"}}': f"{count * 86400}x30" for instance, count in days.items()}
+    assert_firing(tmp_path, series, "LarderCertificateExpiringSoon", {"soon"})
