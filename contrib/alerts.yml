@@ -358,3 +358,37 @@ groups:
         annotations:
           finding: quota-full
           summary: "A quota refuses writes on {{ $labels.instance }}. `QUOTA LIST` shows which one"
+      - alert: LarderStandbyStopped
+        expr: larder_health_findings{code="standby-stopped"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          finding: standby-stopped
+          summary: "The standby {{ $labels.instance }} no longer follows its archive. `larder doctor` says why"
+      - alert: LarderStandbyLagging
+        expr: larder_health_findings{code="standby-lagging"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          finding: standby-lagging
+          summary: "The standby {{ $labels.instance }} is behind. Check the primary's archiving, and the standby's disk and network"
+      # Keep the limit well above the primary's `archive-interval`.
+      - alert: LarderStandbyFarBehind
+        expr: larder_standby_lag_seconds > 600
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The standby {{ $labels.instance }} is {{ $value | humanizeDuration }} behind. A takeover could lose the writes of that time"
+      - alert: LarderFenced
+        expr: larder_health_findings{code="fenced"} > 0
+        labels: { severity: critical }
+        annotations:
+          finding: fenced
+          summary: "{{ $labels.instance }} refuses writes, because a standby was promoted. Send its clients to the new primary"
+      - alert: LarderDemoted
+        expr: larder_health_findings{code="demoted"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          finding: demoted
+          summary: "{{ $labels.instance }} is demoted and refuses writes. Promote the standby, or run `larder demote --undo`"

@@ -73,3 +73,11 @@ def test_a_certificate_alerts_in_its_last_three_days(tmp_path):
     name = "larder_certificate_expiry_timestamp_seconds"
     series = {f'{name}{{instance="{instance}"}}': f"{count * 86400}x30" for instance, count in days.items()}
     assert_firing(tmp_path, series, "LarderCertificateExpiringSoon", {"soon"})
+
+
+@needs_promtool
+@pytest.mark.long
+def test_a_standby_alerts_when_it_stays_far_behind(tmp_path):
+    lags = {"current": "2x30", "stuck": "0+60x30", "caught-up": "900x20 2x9"}
+    series = {f'larder_standby_lag_seconds{{instance="{name}"}}': values for name, values in lags.items()}
+    assert_firing(tmp_path, series, "LarderStandbyFarBehind", {"stuck"})

@@ -73,6 +73,11 @@ def test_the_values_reach_the_objects():
     assert {"resp", "resp-tls"} < set(manifest.ports)
 
 
+@pytest.mark.parametrize(("value", "variable"), [("restoreFrom", "RESTORE_FROM"), ("standbyOf", "STANDBY_OF")])
+def test_the_place_to_load_reaches_the_pods(value, variable):
+    assert render({value: "s3://backups/larder"}).environment({})[f"LARDER_{variable}"] == "s3://backups/larder"
+
+
 def test_settings_keep_their_values():
     settings = {"maxmemory": 10_000_000_000, "cluster-balance": False, "cluster-zone": "a: b", "backup-keep": 0}
     env = render({"settings": settings}).environment({})
@@ -86,6 +91,7 @@ def test_settings_keep_their_values():
         ({"replica": 1}, "replica"),
         ({"replicas": 0}, "replicas"),
         ({"settings": {"requirepass": "secret"}}, "read from the Secret"),
+        ({"restoreFrom": "/a", "standbyOf": "/b"}, "only one of"),
         ({"monitoring": {"alerts": True}}, "needs monitoring.podMonitor"),
         ({"monitoring": {"podMonitor": True}, "networkPolicy": {"enabled": True}}, "must admit Prometheus"),
     ],

@@ -9,6 +9,7 @@ import re
 import shutil
 import ssl
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -381,3 +382,71 @@ def test_the_chart_runs_a_cluster_with_only_tls(tmp_path, client_certificates):
         refusal = pytest.raises(OSError) if client_certificates else contextlib.nullcontext()
         with refusal, contextlib.closing(Http(manifest.ports["https"], context, host=pods[0].address)) as client:
             assert client.request("GET", "/v1/kv/key").status == 401
+
+
+def write_and_archive(engine: Engine, pod: Container, key: str) -> None:
+    wait_for_reply(pod, 6379, b"OK", "SET", key, "value")
+    written = time.time()
+
+    def is_archived(one: Container) -> bool:
+        info = engine.exec(one, "larder", "cli", "INFO", "persistence").stdout
+        return any(written < int(second) for second in re.findall(r"archive_until_time:(\d+)", info))
+
+    running = [one for one in engine.containers.values() if one.process]
+    wait_until(lambda: any(map(is_archived, running)), f"{key} is archived")
+
+
+@needs_helm
+@pytest.mark.long
+@pytest.mark.netns
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_the_chart_restores_after_the_loss_of_all_volumes(tmp_path, replicas):
+    place = "s3://backups/larder"
+    values = {"replicas": replicas, "backup": {"archive": place}, "settings": {"archive-interval": 1}}
+    manifest = render(values | {"restoreFrom": place})
+    with start_engine(tmp_path) as engine:
+        secrets = {"larder": SECRETS, "larder-backup": start_vault(engine, tmp_path)[1]}
+        pods = start_pods(engine, manifest, secrets)
+        wait_until_ready(pods)
+        write_and_archive(engine, pods[0], "key")
+        for pod in pods:
+            engine.stop(pod, kill=True)
+            shutil.rmtree(pod.mounts["/data"])
+
+        pods = start_pods(engine, manifest, secrets)
+        wait_until_ready(pods)
+        for pod in pods:
+            wait_for_reply(pod, 6379, b"value", "GET", "key")
+
+
+@needs_helm
+@pytest.mark.long
+@pytest.mark.netns
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_the_chart_runs_a_standby_that_takes_over(tmp_path, replicas):
+    place = "s3://backups/larder"
+    first = render({"replicas": 1, "backup": {"archive": place}, "settings": {"archive-interval": 1}})
+    second = render({"replicas": replicas, "standbyOf": place, "backup": {"archive": "s3://backups/second"}}, "second")
+    with start_engine(tmp_path) as engine:
+        _, backup = start_vault(engine, tmp_path)
+        secrets = {"larder": SECRETS, "larder-backup": backup, "second": SECRETS, "second-backup": backup}
+        (primary,) = start_pods(engine, first, secrets)
+        pods = start_pods(engine, second, secrets)
+        write_and_archive(engine, primary, "key")
+        wait_until_ready(pods[:1])
+        wait_for_reply(pods[0], 6379, b"value", "GET", "key")
+        for pod in pods[1:]:
+            wait_for_probe(pod, "livenessProbe", 200)
+            assert probe(pod, "readinessProbe") == 503
+
+        engine.stop(primary, kill=True)
+        promotion = engine.exec(pods[0], "larder", "promote")
+        assert promotion.returncode == 0, promotion.stderr
+        wait_until_ready(pods)
+        wait_for_reply(pods[-1], 6379, b"OK", "SET", "later", "value")
+
+        # New pods with the same values are no standby again.
+        assert [engine.stop(pod) for pod in pods] == [0] * replicas
+        pods = start_pods(engine, second, secrets)
+        wait_until_ready(pods)
+        wait_for_reply(pods[0], 6379, b"value", "GETDEL", "later")

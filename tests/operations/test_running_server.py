@@ -272,5 +272,5 @@ def test_alerts_and_dashboard_use_existing_metrics(start_cluster):
     files = [ROOT / "contrib" / name for name in ("alerts.yml", "grafana.json")]
     named = {name for file in files for name in re.findall(r"\blarder_\w+", file.read_text())}
     # This leader lacks these, so the manual must list them.
-    served += " ".join(re.findall(r"larder_certificate_\w+", (ROOT / "docs/metrics.md").read_text()))
+    served += " ".join(re.findall(r"larder_(?:certificate|standby)_\w+", (ROOT / "docs/metrics.md").read_text()))
     assert len(named) > 10 and not {name for name in named if name not in served}, named

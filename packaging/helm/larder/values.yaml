@@ -41,6 +41,12 @@ backup:
   # A Secret with variables such as LARDER_BACKUP_S3_ENDPOINT. Empty means RELEASE-backup. It need not exist.
   secretName: ""
 
+# Set at most one of these. Each names a place as `backup.archive` does, and uses the credentials of `backup.secretName`.
+# If all volumes are empty, the pods restore the latest time from this place.
+restoreFrom: ""
+# The first pod follows the archive in this place, until `larder promote`. The other pods join it then.
+standbyOf: ""
+
 tls:
   # A Secret with tls.crt, tls.key and ca.crt. It turns on TLS for clients and between the nodes.
   secretName: ""

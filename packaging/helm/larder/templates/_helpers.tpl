@@ -60,6 +60,16 @@ app.kubernetes.io/name: larder{{ if ne .Release.Name "larder" }}-{{ .Release.Nam
   {{- $_ := set $settings "backup-schedule" $.Values.backup.schedule }}
 {{- end }}
 
+{{- if and .Values.restoreFrom .Values.standbyOf }}
+  {{- fail "set only one of restoreFrom and standbyOf" }}
+{{- end }}
+{{- with .Values.restoreFrom }}
+  {{- $_ := set $settings "restore-from" . }}
+{{- end }}
+{{- with .Values.standbyOf }}
+  {{- $_ := set $settings "standby-of" . }}
+{{- end }}
+
 {{- range $setting, $value := .Values.settings }}
   {{- $_ := set $settings $setting $value }}
 {{- end }}
