@@ -11,6 +11,7 @@ from .server import RedisServer, Server
 from .waiting import WAIT_SECONDS, wait_until
 
 REPLICATION_ID = b"a" * 40
+REDIS_KINDS = {b"string", b"list", b"set", b"hash", b"zset", b"stream"}
 
 
 class Primary(RedisServer):
@@ -138,14 +139,18 @@ def _value(connection: Connection, key: bytes, kind: bytes, has_field_ttl: bool)
     return call("XRANGE", key, "-", "+"), _pairs(call("XINFO", "STREAM", key))[b"last-generated-id"], groups
 
 
-def contents(server: Server, *, has_field_ttl: bool = False) -> dict[tuple[int, bytes], Any]:
-    """Returns the type, value and expiry time of every key, read with the commands of its type."""
+def contents(server: Server, *, has_field_ttl: bool = False, only_redis: bool = False) -> dict[tuple[int, bytes], Any]:
+    """Returns the type, value and expiry time of every key, read with the commands of its type.
+
+    `only_redis` leaves out the types that Redis lacks without modules.
+    """
     found = {}
     with server.connect() as connection:
         for db in range(16):
             connection.call("SELECT", db)
             for key in connection.call("KEYS", "*"):
                 kind, expires = connection.pipeline([("TYPE", key), ("PEXPIRETIME", key)])
-                if kind != b"none" and (value := _value(connection, key, kind, has_field_ttl)) is not None:
+                is_wanted = kind in REDIS_KINDS if only_redis else kind != b"none"
+                if is_wanted and (value := _value(connection, key, kind, has_field_ttl)) is not None:
                     found[db, key] = (kind, value, expires)
     return found

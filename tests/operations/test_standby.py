@@ -118,7 +118,7 @@ def test_no_command_changes_a_standby(start_server, tmp_path):
         refused = set()
         for row in Resp.rows:
             name, *arguments = shlex.split(world.fill(row.request))
-            if name in ("PROMOTE", "SHUTDOWN", "SYNC"):
+            if name in ("PROMOTE", "SHUTDOWN", "SYNC", "PSYNC"):
                 continue
             command = [*name.split("|"), *arguments]
             with standby.connect() as client:

@@ -20,6 +20,8 @@ pub enum Part {
     Uploads,
     /// The pages of commands that read more than the spare memory allows.
     Pages,
+    /// The commands that wait for Redis replicas.
+    Backlog,
 }
 
 struct Meter {
@@ -34,7 +36,8 @@ static METERS: [Meter; Part::ALL.len()] = [const {
 
 impl Part {
     /// All parts.
-    pub const ALL: [Part; 6] = [Part::Scripts, Part::Lua, Part::Topology, Part::Routes, Part::Uploads, Part::Pages];
+    pub const ALL: [Part; 7] =
+        [Part::Scripts, Part::Lua, Part::Topology, Part::Routes, Part::Uploads, Part::Pages, Part::Backlog];
 
     /// Its name in INFO and in the metrics.
     pub fn name(self) -> &'static str {
@@ -45,6 +48,7 @@ impl Part {
             Part::Routes => "routes",
             Part::Uploads => "uploads",
             Part::Pages => "pages",
+            Part::Backlog => "backlog",
         }
     }
 

@@ -69,7 +69,7 @@ mod tests {
         let numbers = (0..table().number_count() as u16).filter(acts);
         let names: Vec<String> = numbers.map(|number| table().full_name(number)).collect();
         let expected = "auth client|caching client|capa client|import-source client|no-evict client|no-touch client|reply \
-                        client|setinfo client|setname client|tracking discard exec hello level monitor multi psubscribe \
+                        client|setinfo client|setname client|tracking discard exec hello level monitor multi psubscribe psync \
                         punsubscribe quit readonly readwrite replconf reset script|debug select ssubscribe subscribe \
                         sunsubscribe sync unsubscribe unwatch watch";
         assert_eq!(names.join(" "), expected);

@@ -10,6 +10,21 @@ pub const SYNC: &[Choice] = &[Choice::same("everysec"), Choice::same("always"), 
 /// What a single node archives into a directory.
 pub const ARCHIVE_FORMATS: &[Choice] = &[Choice::same("segments"), Choice::same("log")];
 
+/// The RDB versions that a reader of DUMP and of snapshots may have.
+pub const RDB_VERSIONS: &[Choice] = &[
+    Choice::same("auto"),
+    Choice::same("10"),
+    Choice::same("11"),
+    Choice::same("12"),
+    Choice::same("13"),
+    Choice::same("14"),
+    Choice::same("80"),
+];
+
+/// The modules that Redis replicas have.
+pub const REPLICA_MODULES: &[Choice] =
+    &[Choice::same("none"), Choice::same("json"), Choice::same("bloom"), Choice::same("all")];
+
 /// How records are compressed. The order is that of `journal::Codec`.
 pub const CODECS: &[Choice] = &[Choice::same("none"), Choice::same("lz4"), Choice::same("zstd")];
 

@@ -157,7 +157,6 @@ pub static ACCEPTED: &[Setting] = &[
     plain("replica-announced", YES_NO, "yes", Live),
     row("min-replicas-to-write", &["min-slaves-to-write"], INT, "0", Live),
     row("min-replicas-max-lag", &["min-slaves-max-lag"], INT, "10", Live),
-    plain("repl-backlog-size", bytes_from(1), "10mb", Live),
     plain("repl-backlog-ttl", LONG, "3600", Live),
     row(
         "repl-ping-replica-period",

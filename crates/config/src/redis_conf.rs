@@ -372,11 +372,11 @@ mod tests {
 
     #[test]
     fn a_member_of_a_redis_cluster_starts_alone() {
-        let loaded = loaded("port 1\ncluster-enabled yes\ncluster-port 17000\nrepl-backlog-size 1mb").unwrap();
+        let loaded = loaded("port 1\ncluster-enabled yes\ncluster-port 17000\nrepl-backlog-ttl 10").unwrap();
         assert_eq!((text(&loaded, "cluster-enabled"), text(&loaded, "cluster-port")), ("no".into(), "0".into()));
         let messages = loaded.warnings.join("\n");
         assert!(
-            messages.contains("cluster-enabled, cluster-port: ") && messages.contains("repl-backlog-size: "),
+            messages.contains("cluster-enabled, cluster-port: ") && messages.contains("repl-backlog-ttl: "),
             "{messages}"
         );
     }

@@ -50,7 +50,7 @@ pub fn is_command(name: &str) -> bool {
 
 /// Whether hardened Redis configurations disable this command. It is not an error that Larder lacks it.
 fn is_redis_only(name: &str) -> bool {
-    const NAMES: &str = "bgrewriteaof failover migrate module pfdebug pfselftest psync replconf replicaof \
+    const NAMES: &str = "bgrewriteaof failover migrate module pfdebug pfselftest replconf replicaof \
         restore-asking sentinel slaveof sync";
     NAMES.split_whitespace().any(|known| known == name)
 }

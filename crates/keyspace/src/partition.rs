@@ -18,6 +18,7 @@
 //! | `waiting`, `watching` | blocked commands, and watched keys |
 //! | `release` | how the holder of the lock frees memory |
 //! | `transfer` | how a key gets the pages of another one |
+//! | `notes` | what a tracer must know beside the effects |
 //! | `repair` | how damaged values and pages are replaced |
 //! | `undo`, `inverse` | how the changes of a transaction are undone |
 //!
@@ -40,6 +41,7 @@ mod list;
 mod loads;
 mod locations;
 mod name_block;
+mod notes;
 mod queue;
 mod release;
 mod repair;
@@ -56,6 +58,7 @@ mod writebacks;
 
 pub use blobs::Blobs;
 pub use expiry::ExpiredCounts;
+pub use notes::Note;
 pub use repair::PagingStep;
 pub use resident_pages::{PageCursor, PageStep};
 pub(crate) use undo::UndoMark;
@@ -126,6 +129,8 @@ pub struct Partition {
     dbs: Vec<Database>,
     /// Whether changes go to `undo`.
     is_undoable: bool,
+    /// Whether the keyspace's tracer gets its records.
+    pub(crate) is_traced: bool,
     db_map: [u8; DB_COUNT],
     id: PartitionId,
     garbage: Vec<Garbage>,
@@ -161,6 +166,8 @@ pub struct Partition {
     /// The paged collections, by database and key.
     paged_keys: BTreeSet<(u8, Box<[u8]>)>,
     undo: UndoLog,
+    /// Those of the current batch, while it is traced.
+    pub(crate) notes: Vec<Note>,
     /// The content for the next `Effect::TransferIn`.
     pub(crate) incoming: Option<SharedBytes>,
     /// The segments that the transfers of each version need.
@@ -197,6 +204,8 @@ impl Partition {
             paged_keys: BTreeSet::new(),
             is_undoable: false,
             undo: UndoLog::default(),
+            is_traced: false,
+            notes: Vec::new(),
             incoming: None,
             transfer_pins: Vec::new(),
             is_partial: false,
@@ -215,8 +224,11 @@ impl Partition {
     /// As [`Partition::reset`], with the keys of `other`. Returns the former keys.
     pub(crate) fn replace(&mut self, other: Partition) -> Partition {
         let waiting = std::mem::take(&mut self.waiting);
-        let Partition { expired, accounted, is_closed, .. } = *self;
-        std::mem::replace(self, Partition { expired, waiting, accounted, is_closed, is_reloading: true, ..other })
+        let Partition { expired, accounted, is_closed, is_traced, .. } = *self;
+        std::mem::replace(
+            self,
+            Partition { expired, waiting, accounted, is_closed, is_traced, is_reloading: true, ..other },
+        )
     }
 
     /// Its number.
@@ -242,7 +254,7 @@ impl Partition {
     }
 
     /// The number with which clients SELECT a physical database, which must not be a hidden one.
-    pub(crate) fn logical(&self, db: u8) -> base::DbId {
+    pub fn logical(&self, db: u8) -> base::DbId {
         let number = self.db_map.iter().position(|physical| *physical == db);
         base::DbId(number.expect("each physical database has a number") as u8)
     }
@@ -488,6 +500,7 @@ impl Partition {
         let (place, entry) = self.db(db).find_entry(hash_bytes(key), key)?;
         if has_expired(entry.expires(), stamp.time) {
             self.delete(db, key, stamp);
+            self.note(|| Note::Expired { db, key: key.into() });
             return None;
         }
         Some(place)

@@ -5,6 +5,7 @@
 //! | `share` | the databases and slots that the shard serves |
 //! | `locks`, `key_set` | the keys that transactions across shards hold |
 //! | `events` | the listener for notifications |
+//! | `tracer` | the reader of all committed records |
 //! | `stats`, `usage` | counts of keys and bytes |
 //! | `candidates` | the state between two searches for victims |
 //! | `merges` | when key files are merged |
@@ -18,6 +19,7 @@ pub mod locks;
 mod merges;
 pub mod share;
 pub mod stats;
+pub mod tracer;
 pub mod usage;
 
 use crate::index::entry::Stored;
@@ -78,6 +80,7 @@ pub struct Keyspace {
     long_wait: OnceLock<LongWait>,
     interests: AtomicU32,
     listener: OnceLock<Arc<dyn Listener>>,
+    tracer: OnceLock<Arc<dyn tracer::Tracer>>,
     /// See [`Keyspace::set_stream_limits`]: entries and bytes.
     stream_limits: [AtomicU64; 2],
     arrivals: AtomicU64,
@@ -129,6 +132,7 @@ impl Keyspace {
             long_wait: OnceLock::new(),
             interests: AtomicU32::new(Interests::NONE.bits()),
             listener: OnceLock::new(),
+            tracer: OnceLock::new(),
             stream_limits: [standard.entry_count_max, standard.bytes_max].map(AtomicU64::new),
             arrivals: AtomicU64::new(1),
             used_bytes: AtomicUsize::new(0),

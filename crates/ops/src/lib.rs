@@ -7,6 +7,7 @@
 //! | [`health`] | the findings of HEALTH and `larder doctor` |
 //! | [`metrics`], [`node_metrics`] | the list of Prometheus metrics; their values |
 //! | [`replicaof`], [`snapshot`] | follows a Redis primary; writes an RDB file for SYNC |
+//! | `psync` | lets Redis follow this server |
 //! | [`lifecycle`], [`idle_uploads`] | expire blobs and abandoned uploads |
 //! | [`quotas`], `overdrafts` | measures the usage of quotas; keeps their overdrafts |
 //! | [`allowance`] | lets the data of an earlier release exceed its limits |
@@ -23,6 +24,7 @@ pub mod metrics;
 pub mod node_metrics;
 pub mod operations;
 mod overdrafts;
+mod psync;
 pub mod quotas;
 pub mod replicaof;
 pub mod snapshot;

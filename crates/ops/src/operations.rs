@@ -2,14 +2,15 @@
 
 use crate::backup::write;
 use crate::health::{self, Monitor};
+use crate::psync::{Feeds, Link};
 use crate::replicaof::ReplicaOf;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Dialect, Snapshot};
 use engine::health::{Finding, QueueFilter};
-use engine::role::{LinkView, RoleChange, SiteChange};
+use engine::role::{LinkView, ReplicaRequest, RoleChange, SiteChange};
 use keyspace::Tx;
 use net::future::BoxFuture;
 use service::Server;
-use service::hooks::{LinkInfo, Operations, RdbFile};
+use service::hooks::{LinkEnd, LinkInfo, Operations, RdbFile, ReplicaLink};
 use service::server::job_status::RecoveryTimes;
 use std::io;
 use std::path::Path;
@@ -35,7 +36,18 @@ impl Operations for Ops {
     }
 
     fn write_rdb_file(&self, server: Arc<Server>) -> BoxFuture<'static, io::Result<RdbFile>> {
-        Box::pin(async { Snapshot::write(server).await.map(|(snapshot, file)| (Box::new(snapshot) as _, file)) })
+        let (dialect, node) = (Dialect::of_download(&server.settings), Arc::clone(&server.node));
+        let written = Snapshot::write(server, dialect, move || node.copy_files());
+        Box::pin(async { written.await.map(|(snapshot, file)| (Box::new(snapshot) as _, file)) })
+    }
+
+    fn link_replica(
+        &self,
+        server: Arc<Server>,
+        request: &ReplicaRequest,
+        client: (u64, String),
+    ) -> Result<Box<dyn ReplicaLink>, LinkEnd> {
+        Link::open(server, request, client).map(|link| Box::new(link) as _)
     }
 
     fn change_role(
@@ -86,7 +98,9 @@ impl Operations for Ops {
     }
 
     fn link_info(&self, server: &Server) -> LinkInfo {
-        ReplicaOf::of(server).info(&server.node)
+        let mut info = ReplicaOf::of(server).info(&server.node);
+        Feeds::of(server).write_info(&mut info.own_fields);
+        info
     }
 
     fn recovery_times(&self, server: &Server) -> RecoveryTimes {

@@ -1,4 +1,4 @@
-//! SYNC: writes a consistent snapshot of all keys to a temporary RDB file, for `redis-cli --rdb`.
+//! Writes a consistent snapshot of all keys to a temporary RDB file, for SYNC and PSYNC.
 //!
 //! ```text
 //! checkpoints and journal ─► copy in DATA/snapshot.tmp ─► `larder export` in another process ─► dump.rdb
@@ -14,6 +14,10 @@
 use crate::backup::write;
 use budget::{Charge, Part, Promise};
 use config::redact::UserData;
+use config::{SettingId, Settings};
+use keyspace::Kind;
+use node::cluster::files::CopiedFile;
+use rdb::ReaderVersion;
 use rustix::process::{Pid, Signal, kill_process_group};
 use service::Server;
 use std::fs::{self, File};
@@ -33,11 +37,60 @@ const EXPORT_DATA_DIVISOR: u64 = 16;
 /// What the export needs beside that: for its two processes, and for the values that it loads faster than they spill.
 const EXPORT_PROCESSES_BYTES: u64 = 16 << 20;
 const EXPORT_EXCESS_BYTES: u64 = 40 << 20;
+/// That of Redis 7.4, the first with expiring fields.
+const VERSION_DEFAULT: u16 = 12;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Parts of the reasons that `larder export` gives for data that no RDB file can hold.
-const UNREPRESENTABLE: [&str; 3] = ["(a queue cannot", "(buckets of blobs", "(libraries that call"];
+const UNREPRESENTABLE: [&str; 4] = ["(a queue cannot", "(a type that", "(buckets of blobs", "(libraries that call"];
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+
+/// What the reader of a snapshot can hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Dialect {
+    pub(crate) version: ReaderVersion,
+    has_json: bool,
+    has_bloom: bool,
+    /// It removes a key only when it is told to, because a later command may extend its life.
+    is_replica: bool,
+}
+
+impl Dialect {
+    /// That of `redis-cli --rdb`.
+    pub(crate) fn of_download(settings: &Settings) -> Dialect {
+        Dialect { has_json: true, has_bloom: true, is_replica: false, ..Dialect::of_replica(settings, None) }
+    }
+
+    /// That of a replica, which may have announced its RDB version.
+    pub(crate) fn of_replica(settings: &Settings, announced: Option<u16>) -> Dialect {
+        let max = announced.or_else(|| settings.text(const { SettingId::of("dump-rdb-version") }).parse().ok());
+        let version = ReaderVersion { max: max.or(Some(VERSION_DEFAULT)), prefers_lowest: max.is_none() };
+        let modules = settings.text(const { SettingId::of("replica-modules") });
+        let has = |module: &str| modules == module || modules == "all";
+        Dialect { version, has_json: has("json"), has_bloom: has("bloom"), is_replica: true }
+    }
+
+    /// Whether it has keys of this type.
+    pub(crate) fn holds(self, kind: Kind) -> bool {
+        match kind {
+            Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet | Kind::Stream => true,
+            Kind::Json => self.has_json,
+            Kind::Bloom => self.has_bloom,
+            Kind::Queue | Kind::NameBlock => false,
+        }
+    }
+
+    fn export_flags(self) -> impl Iterator<Item = String> {
+        let switches = [
+            ("--lowest-version", self.version.prefers_lowest),
+            ("--without=json", !self.has_json),
+            ("--without=bloom", !self.has_bloom),
+            ("--expired", self.is_replica),
+        ];
+        let version = self.version.max.map(|max| format!("--rdb-version={max}"));
+        switches.into_iter().filter(|(_, is_on)| *is_on).map(|(flag, _)| flag.to_owned()).chain(version)
+    }
+}
 
 /// A snapshot. Dropping it stops the export and removes its files.
 pub(crate) struct Snapshot {
@@ -45,6 +98,7 @@ pub(crate) struct Snapshot {
     export: Option<Child>,
     memory: Option<(Promise, Charge)>,
     turn: Option<MutexGuard<'static, ()>>,
+    is_partial: bool,
 }
 
 /// Removes what a crash has left of a snapshot in `data_dir`.
@@ -79,16 +133,20 @@ fn reserve_memory(server: &Server) -> io::Result<Option<(Promise, Charge)>> {
 }
 
 impl Snapshot {
-    /// Writes a snapshot. Returns it with its RDB file.
-    pub async fn write(server: Arc<Server>) -> io::Result<(Snapshot, File)> {
+    /// Writes a snapshot. Returns it with its RDB file. `pin` returns the files of shard 0, and is not called again if that is the only one.
+    pub async fn write(
+        server: Arc<Server>,
+        dialect: Dialect,
+        pin: impl Fn() -> io::Result<Vec<CopiedFile>> + Send + 'static,
+    ) -> io::Result<(Snapshot, File)> {
         let turn = Some(ONE_AT_A_TIME.lock().await);
         let begin = move || {
             let data_dir = server.settings.data_dir();
             remove_leftover(&data_dir);
             let memory = reserve_memory(&server)?;
-            let mut snapshot = Snapshot { dir: data_dir.join(DIR_NAME), export: None, memory, turn };
-            write::copy_keys(&server, &data_dir, &snapshot.dir.join("data"))?;
-            snapshot.export = Some(snapshot.start_export()?);
+            let mut snapshot = Snapshot { dir: data_dir.join(DIR_NAME), export: None, memory, turn, is_partial: false };
+            write::copy_keys(&server, &data_dir, &snapshot.dir.join("data"), pin)?;
+            snapshot.export = Some(snapshot.start_export(dialect)?);
             io::Result::Ok(snapshot)
         };
         let mut snapshot = net::tasks::spawn_blocking(begin).await??;
@@ -101,11 +159,16 @@ impl Snapshot {
         Ok((snapshot, file))
     }
 
-    fn start_export(&self) -> io::Result<Child> {
+    /// Whether it lacks data that its reader cannot hold.
+    pub(crate) fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    fn start_export(&self, dialect: Dialect) -> io::Result<Child> {
         let summary = File::create(self.dir.join("summary"))?;
         let mut command = datadir::program::command();
         command.arg0("larder").arg("export").arg(self.dir.join("dump.rdb"));
-        command.args(["--rdb-version", "12", "--lowest-version", "--data-dir"]).arg(self.dir.join("data"));
+        command.args(dialect.export_flags()).arg("--data-dir").arg(self.dir.join("data"));
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LARDER_")) {
             command.env_remove(name);
         }
@@ -115,7 +178,7 @@ impl Snapshot {
     }
 
     /// Opens the RDB file, unless it lacks something that it could have held.
-    fn exported_file(&self) -> io::Result<File> {
+    fn exported_file(&mut self) -> io::Result<File> {
         let summary = String::from_utf8_lossy(&fs::read(self.dir.join("summary"))?).into_owned();
         let failed = |line: Option<&str>| io::Error::other(line.unwrap_or("the export was stopped").to_owned());
         for line in
@@ -124,6 +187,7 @@ impl Snapshot {
             if line.starts_with("NOT WRITTEN") && !UNREPRESENTABLE.iter().any(|reason| line.contains(reason)) {
                 return Err(failed(Some(line)));
             }
+            self.is_partial = true;
             tracing::warn!("the RDB file for SYNC is incomplete: {}", UserData(line));
         }
         // The file gets its name only when it is complete.

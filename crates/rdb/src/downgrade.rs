@@ -17,6 +17,9 @@ use crate::string::{put_length, put_string};
 use crate::{DumpError, HashField, Object};
 use base::TimeMs;
 
+/// The consumer with which released entries are pending, for a reader that cannot release them.
+pub const RELEASED_CONSUMER: &[u8] = b"xnack";
+
 /// A part of a value that older versions cannot hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attribute {
@@ -95,7 +98,7 @@ fn downgrade_stream(state: &mut StreamState, version_max: u16) -> Option<Attribu
     }
     for group in state.groups.iter_mut().filter(|_| lacks(VERSION_REDIS_8_8)) {
         let Some(at) = group.consumers.iter().position(|consumer| consumer.name == NO_CONSUMER) else { continue };
-        let released = StreamConsumer { name: b"xnack".to_vec(), ..group.consumers.remove(at) };
+        let released = StreamConsumer { name: RELEASED_CONSUMER.to_vec(), ..group.consumers.remove(at) };
         if let Some(same) = group.consumers.iter_mut().find(|consumer| consumer.name == released.name) {
             same.pending.extend(released.pending);
             same.pending.sort_unstable_by_key(|entry| entry.id);

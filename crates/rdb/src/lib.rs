@@ -44,6 +44,7 @@ mod listpack;
 mod lzf;
 mod module;
 mod object;
+mod reader_version;
 mod stream_decode;
 mod stream_encode;
 mod string;
@@ -52,7 +53,7 @@ mod ziplist;
 mod zipmap;
 
 pub use decode::{VALUE_BYTES_MAX, decode_dump, decode_dump_unchecked, decode_dump_within};
-pub use downgrade::{Attribute, Downgraded, downgrade};
+pub use downgrade::{Attribute, Downgraded, RELEASED_CONSUMER, downgrade};
 pub use encode::{dump_hash, dump_list, dump_set, dump_sorted_set, dump_string, encode_dump};
 pub use error::DumpError;
 pub use file::parts::{PART_BYTES, Part, read_dump};
@@ -66,4 +67,5 @@ pub use object::{
     Extras, HashField, NO_CONSUMER, Object, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamMessage,
     StreamPending, StreamProducers, StreamState, WINDOW_DEFAULT,
 };
+pub use reader_version::ReaderVersion;
 pub use stream_encode::dump_stream;

@@ -28,7 +28,7 @@
 //! | `executor/stop.rs` | ends the commands that wait when the node stops |
 //! | `executor/fetch.rs` | decides how a command gets its spilled values |
 //! | `executor/staging.rs` | writes the large bodies of BLOB PUT to files |
-//! | `executor/transfer.rs`, `migrate/` | MIGRATE and SYNC |
+//! | `executor/transfer.rs`, `migrate/`, `replica.rs` | MIGRATE, SYNC and PSYNC |
 //! | `executor/level.rs` | consistency levels |
 //! | `executor/first_node.rs`, `first_node_call.rs` | commands about a node, on a forwarded connection |
 //! | `executor/route.rs` | sends commands to other shards |
@@ -63,6 +63,7 @@ mod quotas;
 mod recovery;
 mod redirect;
 mod redo;
+mod replica;
 mod resolve;
 mod root;
 mod route;

@@ -85,6 +85,14 @@ impl Transport for RespTransport {
         Box::pin(output::flush(executor, &mut self.0))
     }
 
+    fn take_input<'f>(&'f mut self, input: &'f mut Vec<u8>) -> BoxFuture<'f, Result<(), End>> {
+        Box::pin(std::future::poll_fn(|ctx| {
+            let polled = self.0.poll_disconnect(ctx);
+            self.0.take_read_ahead(input, usize::MAX);
+            Poll::Ready(if let Poll::Ready(end) = polled { Err(end) } else { Ok(()) })
+        }))
+    }
+
     fn debug<'f>(
         &'f mut self,
         executor: &'f mut Executor,

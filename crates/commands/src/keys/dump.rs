@@ -95,6 +95,14 @@ fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
         limit.ensure(filter.shape().bytes() as usize)?;
     }
     let payload = value.and_then(|value| payload(value, now));
+    let max = call.host.setting("dump-rdb-version").and_then(|version| version.parse().ok());
+    let payload = match payload {
+        Some(payload) if max.is_some() && !has_met_unreadable() => {
+            let version = rdb::ReaderVersion { max, prefers_lowest: false };
+            version.convert(payload, now).map_err(|error| refuse!("ERR {error}"))?.map(|converted| converted.payload)
+        }
+        payload => payload,
+    };
     match payload {
         Some(payload) => call.reply.bulk(&payload),
         None => call.reply.null(),
@@ -118,7 +126,7 @@ pub(super) fn ensure_payload_fits(call: &mut Call<'_>, key: &[u8]) -> Result<(),
 }
 
 /// The payload of a value; `None` for a hash whose fields have all expired.
-pub(super) fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
+pub fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     match value {
         Stored::Inline(bytes) => rdb::dump_string(&mut out, bytes),

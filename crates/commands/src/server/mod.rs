@@ -14,7 +14,7 @@
 //! | `latency.rs`      | LATENCY                                                                 |
 //! | `command_log.rs`  | SLOWLOG, COMMANDLOG                                                     |
 //! | `debug.rs`        | DEBUG                                                                   |
-//! | `sync.rs`         | SYNC, REPLCONF                                                          |
+//! | `sync.rs`         | PSYNC, SYNC, REPLCONF                                                   |
 //! | `cluster.rs`      | CLUSTER                                                                 |
 //! | `topology.rs`     | CLUSTER SLOTS, SHARDS, NODES and INFO                                   |
 //! | `shards.rs`       | CLUSTER DETACH, SPREAD and GROUPS                                       |

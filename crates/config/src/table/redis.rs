@@ -2,9 +2,9 @@
 
 use super::cluster::CLUSTER;
 use crate::Group::{Network, Storage};
-use crate::Reload::Shared;
+use crate::Reload::{Live, Shared};
 use crate::Setting;
-use crate::choices::{JSON_DIALECTS, REDIS_VERSIONS};
+use crate::choices::{JSON_DIALECTS, RDB_VERSIONS, REDIS_VERSIONS, REPLICA_MODULES};
 use crate::kind::Kind;
 
 const DATA: Setting = Setting { group: Storage, reload: Shared, ..CLUSTER };
@@ -16,6 +16,30 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "7.4.0",
         group: Network,
         summary: "Redis version in INFO, HELLO and scripts, by which libraries choose their commands. With 7.2.4, HELLO names the server `larder`; otherwise `redis`",
+        ..DATA
+    },
+    Setting {
+        name: "dump-rdb-version",
+        kind: Kind::Choice(RDB_VERSIONS),
+        default: "auto",
+        reload: Live,
+        summary: "Newest RDB version of those who read DUMP, SYNC and PSYNC, unless they announce it: 10 for Redis 7.0, 11 for 7.2 and Valkey 8, 12 for Redis 7.4, 14 for 8.8, 80 for Valkey 9. With `auto`, expiring hash fields suit Valkey in DUMP, and Redis otherwise",
+        ..DATA
+    },
+    Setting {
+        name: "replica-modules",
+        kind: Kind::Choice(REPLICA_MODULES),
+        default: "none",
+        reload: Live,
+        summary: "Modules of the Redis replicas of this server. They get JSON documents and Bloom filters only if they have these",
+        ..DATA
+    },
+    Setting {
+        name: "repl-backlog-size",
+        kind: Kind::Bytes { min: 1, max: i64::MAX },
+        default: "10mb",
+        reload: Live,
+        summary: "Recent commands that are kept for Redis replicas, so that one that reconnects needs no full sync",
         ..DATA
     },
     Setting {

@@ -81,6 +81,8 @@ pub enum Await {
     Migration(Box<Migration>),
     /// An RDB file with all keys has been sent (SYNC). Then the connection closes.
     Snapshot,
+    /// A replica gets all committed changes (PSYNC), until the connection closes.
+    Replica(Box<crate::views::role::ReplicaRequest>),
     /// The node that has a connection has ended its wait (CLIENT UNBLOCK): the reply is 1 if it was waiting, and otherwise 0.
     Unblock(u64, Unblock),
     /// Time passes (DEBUG SLEEP): +OK.

@@ -137,7 +137,7 @@ pub struct Session {
     /// READONLY.
     pub readonly: bool,
     /// The client has introduced itself as a Redis replica, so SYNC is refused.
-    pub is_replica: bool,
+    pub replica: Option<crate::views::role::ReplicaProfile>,
     /// LEVEL.
     pub level: Level,
     /// How many times nodes of the cluster have handed this connection over.
@@ -242,7 +242,7 @@ impl Session {
             has_selected: false,
             has_moved: false,
             readonly: false,
-            is_replica: false,
+            replica: None,
             level: Level::default(),
             hops: 0,
             has_first_node: false,

@@ -49,6 +49,26 @@ impl SiteRole {
     }
 }
 
+/// What a Redis replica has said about itself with REPLCONF.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaProfile {
+    /// The port on which it serves, or 0.
+    pub port: u16,
+    /// The newest one that its release reads.
+    pub rdb_version: Option<u16>,
+}
+
+/// What PSYNC asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaRequest {
+    /// The stream that the replica has followed.
+    pub id: Vec<u8>,
+    /// The bytes of it that the replica has.
+    pub offset: Option<u64>,
+    /// See [`ReplicaProfile`].
+    pub rdb_version: Option<u16>,
+}
+
 /// What PROMOTE and DEMOTE ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SiteChange {

@@ -1,6 +1,6 @@
 //! How changes to a list are applied.
 
-use super::{Applied, Partition, Stamp};
+use super::{Applied, Note, Partition, Stamp};
 use values::effect::ListChange;
 use values::value::{Kind, Value};
 
@@ -9,9 +9,17 @@ impl Partition {
     pub(super) fn list_change(&mut self, db: u8, key: &[u8], change: &ListChange<'_>, stamp: &Stamp) -> Applied {
         self.db_mut(db).note_list_change(key, change);
         let creates = matches!(change, ListChange::Push { .. });
-        self.with_collection(db, key, Kind::List, creates, stamp, |value| {
+        let (is_traced, mut note) = (self.is_traced, None);
+        let applied = self.with_collection(db, key, Kind::List, creates, stamp, |value| {
             let Value::List(list) = value else { return Applied::default() };
+            if is_traced && let ListChange::Insert { index, .. } = change {
+                note = Some(Note::Displaced(list.get(*index as usize, |element| element.bytes()[..].into())));
+            }
             change.apply(list)
-        })
+        });
+        if let Some(note) = note {
+            self.notes.push(note);
+        }
+        applied
     }
 }

@@ -3,7 +3,7 @@
 //! A change to a group, consumer or entry that does not exist does nothing. That happens only in a replay, when the
 //! checkpoint holds an older value of a key that a later record replaces.
 
-use super::{Applied, Partition, Stamp};
+use super::{Applied, Note, Partition, Stamp};
 use crate::index::entry::{Payload, Stored};
 use base::Truncated;
 use values::effect::stream::StreamChange;
@@ -32,6 +32,9 @@ impl Partition {
         });
         if !is_new {
             self.db_mut(db).mark(place, stamp);
+        }
+        if matches!(change, StreamChange::PutGroup { .. } | StreamChange::See { .. }) {
+            self.note(|| Note::Created(0 < applied.added));
         }
         Ok(applied)
     }

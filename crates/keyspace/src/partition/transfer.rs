@@ -11,7 +11,7 @@
 //!
 //! Invariant: the string and the segments of its pages stay until a cycle of checkpoints that began later is installed.
 
-use super::{Applied, Garbage, Partition, Stamp};
+use super::{Applied, Garbage, Note, Partition, Stamp};
 use crate::index::entry::{Payload, Stored};
 use base::codec::put_bytes;
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
@@ -28,7 +28,8 @@ impl Partition {
         self.evict_pages_of(db, source, stamp.time);
         let Some(place) = self.find(db, source) else { return Applied::default() };
         let entry = self.dbs[usize::from(db)].index().entry(place);
-        let mut content = vec![entry.kind() as u8];
+        let kind = entry.kind();
+        let mut content = vec![kind as u8];
         match entry.stored() {
             Stored::Spilled => return Applied::default(),
             Stored::Boxed(value) if value.is_paged() => {
@@ -44,6 +45,7 @@ impl Partition {
                 stored.encode_image(&mut content);
             }
         }
+        self.note(|| Note::Transferred(kind));
         content.shrink_to_fit();
         self.pager.headroom().take(content.len());
         let payload = Payload::Boxed { value: Box::new(Value::Bytes(SharedBytes::from(content))), image_bytes: 0 };

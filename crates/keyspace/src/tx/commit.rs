@@ -7,8 +7,10 @@ use super::parts::{Part, Parts};
 use super::{Committed, Tx};
 use crate::partition::Garbage;
 use crate::record::batch::{self, Batch};
+use crate::shard::tracer::{TracedBatch, TracedRecord};
 use base::Version;
 use journal::{Appended, Journal, RecordHead, RecordKind, Reserve};
+use smallvec::SmallVec;
 use values::effect::read_receipts;
 
 impl Tx<'_> {
@@ -107,7 +109,9 @@ impl Tx<'_> {
         let wrote = self.commit_changes();
         let version = self.parts.iter().take(locked_count).next_back().map_or(Version(0), |part| part.guard.version());
         let revealed = self.parts.iter().fold(self.seen, |revealed, part| revealed.max(part.guard.revealed));
+        let mut is_traced = false;
         for part in self.parts.used_mut() {
+            is_traced |= part.guard.is_traced;
             if self.job_count != 0 {
                 part.guard.note_jobs();
             }
@@ -118,12 +122,32 @@ impl Tx<'_> {
                 garbage.append(&mut part.guard.take_garbage());
             }
         }
+        if is_traced && wrote {
+            self.call_tracer();
+        }
         if self.rare.is_some() || ((wrote || self.flushes) && self.interests.wants_changes()) {
             self.call_listener(revealed, record);
         }
         let ready = self.rare.take().map(|rare| rare.ready).unwrap_or_default();
         self.recycle_buffer();
         Committed { revealed, wrote, version, lookups: self.lookups, ready }
+    }
+
+    /// Shows the record to the tracer. If that wants no more, the partitions of this record are no longer traced.
+    #[inline(never)]
+    fn call_tracer(&mut self) {
+        self.parts.changed_mut().for_each(Part::attach_value);
+        let batches: SmallVec<[TracedBatch<'_>; 4]> =
+            self.parts.changed().map(|part| TracedBatch { partition: &part.guard, effects: &part.effects }).collect();
+        let record = TracedRecord { batches: &batches, end: batches[0].partition.revealed, journal: self.journal };
+        // A trace begins in all partitions at once, so one that is not traced means that it has ended.
+        let is_whole = batches.iter().all(|batch| batch.partition.is_traced);
+        let wants_more = is_whole && self.keyspace.tracer().is_some_and(|tracer| tracer.on_record(&record));
+        drop(batches);
+        for part in self.parts.changed_mut() {
+            part.guard.is_traced = wants_more;
+            part.guard.notes = Vec::new();
+        }
     }
 
     /// Journals the changes. Returns whether there were any.

@@ -18,14 +18,18 @@ use crate::state::checkpoints::CheckpointError;
 use base::BlobFileId;
 use blobs::Held;
 use env::{Clock, Disk, Entropy, File};
+use keyspace::shard::tracer::Tracer;
 use replication::{Append, ClusterId, FEATURES_PATH, MEMBERS_PATH, Member, MemberId, Members, Role, VOTE_PATH, Vote};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often, and how many times, a backup checks for the blob files that this member lacks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The longest wait for a commit while all partitions are locked.
+const COMMIT_TIME_MAX: Duration = Duration::from_millis(500);
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_micros(200);
 const POLLS_MAX: u32 = 1_500;
 
 /// One file of a snapshot.
@@ -50,6 +54,41 @@ impl Node {
         // No checkpoint is installed and no segment is removed meanwhile.
         let _files = self.files_lock.lock();
         self.snapshot_files()
+    }
+
+    /// As [`Node::copy_files`]. `tracer` gets exactly the records that the files lack, and `begin` is called before the first one.
+    ///
+    /// # Cost
+    /// All partitions are locked while the journal's buffer is written, and in a cluster until its writes are committed.
+    ///
+    /// # Errors
+    /// As [`Node::copy_files`].
+    pub fn copy_files_and_trace<R>(
+        &self,
+        tracer: &Arc<dyn Tracer>,
+        begin: impl FnOnce() -> R,
+    ) -> io::Result<(Vec<CopiedFile>, R)> {
+        let _files = self.files_lock.lock();
+        let mut files = self.checkpoint_files()?;
+        let (written, begun) = self.keyspace.begin_trace(tracer, || {
+            self.await_commit()?;
+            self.write_journal().map(|written| (written, begin()))
+        })?;
+        self.add_segments(&mut files, written).map(|()| (files, begun))
+    }
+
+    /// Waits until a leader has committed its writes. A copy of the journal loses those that are in no entry yet.
+    fn await_commit(&self) -> io::Result<()> {
+        let Some(cluster) = &self.cluster else { return Ok(()) };
+        let (end, begun) = (self.journal.effects_end(), Instant::now());
+        cluster.request_proposal();
+        while cluster.committed_end() < end {
+            if COMMIT_TIME_MAX < begun.elapsed() {
+                return Err(io::Error::other("the cluster does not commit"));
+            }
+            std::thread::sleep(COMMIT_POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     /// As [`Node::copy_files`], and the blob files of the same moment. A member of a cluster waits for those that it lacks.
@@ -108,6 +147,12 @@ impl Node {
     }
 
     pub(crate) fn snapshot_files(&self) -> io::Result<Vec<CopiedFile>> {
+        let mut files = self.checkpoint_files()?;
+        self.add_segments(&mut files, self.write_journal()?).map(|()| files)
+    }
+
+    /// The files of a snapshot, other than the journal.
+    fn checkpoint_files(&self) -> io::Result<Vec<CopiedFile>> {
         if !self.has_keys() {
             return Err(io::Error::other(OpenError::NoKeys));
         }
@@ -120,8 +165,16 @@ impl Node {
         files.extend(self.copied(MEMBERS_PATH.to_owned(), None)?);
         // After `MEMBERS`, so that it has the features of all changes up to there.
         files.extend(self.copied(FEATURES_PATH.to_owned(), None)?);
+        Ok(files)
+    }
+
+    /// Writes the journal's buffer. Returns where its files end.
+    fn write_journal(&self) -> io::Result<journal::Position> {
         self.journal.write_through(self.journal.tail()).map_err(io::Error::other)?;
-        let written = self.journal.written();
+        Ok(self.journal.written())
+    }
+
+    fn add_segments(&self, files: &mut Vec<CopiedFile>, written: journal::Position) -> io::Result<()> {
         for segment in self.journal.segments() {
             let is_active = segment.id == written.segment;
             if segment.id <= written.segment {
@@ -130,7 +183,7 @@ impl Node {
                 files.extend(self.copied(journal::segment_path(segment.id), Some(bytes))?);
             }
         }
-        Ok(files)
+        Ok(())
     }
 
     /// Opens one file of a snapshot; `None` if it does not exist. `bytes` defaults to the size of the file.

@@ -32,6 +32,7 @@ use datadir::files::{copy_prefix, has_bytes, link_snapshot};
 use datadir::layout::dir_of;
 use env::{DirLock, Disk, LockError, Pace, RealDisk};
 use journal::{Position, SegmentId};
+use node::cluster::files::CopiedFile;
 use node::key_files::is_key_file;
 use node::{Node, inspect};
 use service::Server;
@@ -210,13 +211,18 @@ fn write_bucket(
 }
 
 /// Copies the keys of a running node, without blob files, into the new directory `dir`. The copy is consistent, but is
-/// neither synced nor verified.
-pub(crate) fn copy_keys(server: &Server, data_dir: &Path, dir: &Path) -> io::Result<()> {
+/// neither synced nor verified. `pin` returns the files of shard 0.
+pub(crate) fn copy_keys(
+    server: &Server,
+    data_dir: &Path,
+    dir: &Path,
+    pin: impl Fn() -> io::Result<Vec<CopiedFile>>,
+) -> io::Result<()> {
     node::cluster::files::COPIED_DIRS.iter().try_for_each(|name| fs::create_dir_all(dir.join(name)))?;
     // Before the checkpoints are pinned, because the next ones remove it.
     let salvaged = fs::read(data_dir.join(inspect::SALVAGED_PATH)).ok();
     salvaged.map(|text| fs::write(dir.join(inspect::SALVAGED_PATH), text)).transpose()?;
-    let (files, pinned) = cut::cut(server, || server.node.copy_files())?;
+    let (files, pinned) = cut::cut(server, pin)?;
     // After the journal, so that they know every term and feature in there.
     for path in
         [replication::VOTE_PATH, node::manifest::MANIFEST_PATH].into_iter().filter(|path| data_dir.join(path).exists())

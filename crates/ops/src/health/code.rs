@@ -151,6 +151,8 @@ codes! {
         "Run at least three nodes, with `shard-copies` of 3 or more.";
     SearchIndexSkipped, "search-index-skipped", Notice,
         "Larder has the documents, but no `FT` commands. Before you promote it, move the applications that search.";
+    ReplicaIncomplete, "replica-incomplete", Notice,
+        "Move jobs and blobs separately. If the replica has the modules for JSON and Bloom filters, set `replica-modules`.";
     QueuePaused, "queue-paused", Notice,
         "Jobs are not delivered until you resume the queue.";
     QueueBlocked, "queue-blocked", Notice,

@@ -238,6 +238,10 @@ impl Checks<'_> {
             let summary = format!("Keys may differ from those of the primary: {count}.");
             self.report.add(Code::ReplicatedKeysStale, self.member, summary).detail = Some(detail);
         }
+        if crate::psync::Feeds::of(self.server).has_partial_replica() {
+            let summary = "A Redis replica lacks data that it cannot hold.".to_owned();
+            self.report.add(Code::ReplicaIncomplete, self.member, summary);
+        }
         if replica.has_skipped_index(node) {
             let summary = "The primary has search indexes, which are not copied.".to_owned();
             self.report.add(Code::SearchIndexSkipped, self.member, summary);
@@ -257,10 +261,10 @@ impl Checks<'_> {
         match site.role() {
             SiteRole::Primary => {}
             SiteRole::Fenced => {
-                _ = self.report.add(Code::Fenced, None, "A standby was promoted, so writes are refused.".to_owned())
+                self.report.add(Code::Fenced, None, "A standby was promoted, so writes are refused.".to_owned());
             }
             SiteRole::Demoted => {
-                _ = self.report.add(Code::Demoted, None, "The server is demoted, so writes are refused.".to_owned())
+                self.report.add(Code::Demoted, None, "The server is demoted, so writes are refused.".to_owned());
             }
             SiteRole::Standby => {
                 let (lag_ms, problem) = (server.standby_lag_ms().unwrap_or(0), site.progress.lock().problem.clone());

@@ -98,7 +98,7 @@ impl Follower {
         match &problem {
             _ if progress.problem == problem => {}
             Some(problem @ StandbyProblem::Stopped(_)) => {
-                tracing::error!("the standby has stopped: {}", problem.text())
+                tracing::error!("the standby has stopped: {}", problem.text());
             }
             Some(_) if progress.problem.is_some() => {}
             Some(problem) => tracing::warn!("the standby is interrupted; will retry: {}", problem.text()),

@@ -94,7 +94,9 @@ impl Follower {
         }
         let left_count = self.feeds.iter().map(datadir::backup::standby::feed::Feed::waiting_count).sum();
         self.complete_promotion()?;
-        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        for warning in &warnings {
+            tracing::warn!("{warning}");
+        }
         Ok(Promoted { time_ms: self.state.time_ms, left_count, warnings })
     }
 
@@ -140,7 +142,9 @@ impl Follower {
         }
         self.server.change_site_role(&[SiteRole::Standby], SiteRole::Primary);
         let _runtime = self.runtime().enter();
-        servers.iter().for_each(|server| server.notify_leader());
+        for server in &servers {
+            server.notify_leader();
+        }
         tracing::warn!("promoted: this server is the primary, with all writes up to {}", text_of(time_ms));
         if let Err(error) = remove_dir_if_exists(&self.data_dir.join(SPOOL_DIR)) {
             tracing::warn!(%error, "cannot remove the chunks of the former primary");

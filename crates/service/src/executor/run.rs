@@ -250,7 +250,7 @@ impl Executor {
             Flow::Await(Await::AtLevel(level)) => return self.execute_at(level, args.skip(2), moment, transport).await,
             Flow::Await(what) => {
                 let waiter = if let Await::Keys(waiter) = &what { Some(Arc::clone(waiter)) } else { None };
-                let (waited, is_snapshot) = (waiter.is_some(), matches!(what, Await::Snapshot));
+                let (waited, is_snapshot) = (waiter.is_some(), matches!(what, Await::Snapshot | Await::Replica(_)));
                 let begun_ns = env::monotonic_ns();
                 let end = match (Box::pin(self.perform_await(what, transport)).await, waiter, resolved) {
                     (Err(End::NotLeader), Some(waiter), _)

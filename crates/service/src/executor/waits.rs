@@ -79,6 +79,11 @@ pub trait Transport: Send {
         self.flush(executor)
     }
 
+    /// Appends what the client has sent meanwhile to `input`, without waiting for more. For a command that never returns.
+    fn take_input<'f>(&'f mut self, _input: &'f mut Vec<u8>) -> BoxFuture<'f, Result<(), End>> {
+        Box::pin(ready(Err(End::Protocol)))
+    }
+
     /// Runs a script under the debugger. Returns `Some` if the connection ends afterwards.
     fn debug<'f>(
         &'f mut self,
@@ -510,6 +515,7 @@ impl Executor {
             }
             Await::Migration(ref request) => self.migrate((**request).clone(), transport).await?,
             Await::Snapshot => return self.send_snapshot(transport).await,
+            Await::Replica(ref request) => return Box::pin(self.serve_replica(request, transport)).await,
             Await::Unblock(client, how) => {
                 let was_blocked = self.unless_killed(transport, server.router().unblock(client, how)).await?;
                 Reply::new(&mut self.out, self.session.protocol).integer(was_blocked.into());

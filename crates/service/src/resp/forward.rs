@@ -20,7 +20,7 @@ impl Connection {
         let is_member = |cluster: &Cluster| cluster.members().get(ClientRegistry::member_of(session.id)).is_some();
         server.has_failover()
             && !self.executor.has_local_state()
-            && !session.is_replica
+            && session.replica.is_none()
             && server.node.cluster.as_ref().is_some_and(is_member)
             && client.command().is_none_or(|number| !removes_member(table().by_number(number)))
     }

@@ -21,7 +21,7 @@ use engine::cluster::{ClusterChange, ClusterView};
 use engine::health::{Finding, QueueFilter};
 use engine::host::Unblock;
 use engine::messages::channels::Receiver;
-use engine::role::{LinkView, RoleChange};
+use engine::role::{LinkView, ReplicaRequest, RoleChange};
 use engine::shards::ShardsView;
 use engine::waiting::ClientNode;
 use keyspace::Tx;
@@ -279,6 +279,38 @@ pub trait ClusterAdmin: Send + Sync {
 /// An RDB file, after a guard that removes it when it is dropped.
 pub type RdbFile = (Box<dyn Send>, File);
 
+/// Why the link to a Redis replica ends, or cannot begin. `Display` is a sentence for the client and the log.
+#[derive(Debug)]
+pub struct LinkEnd(std::borrow::Cow<'static, str>);
+
+impl LinkEnd {
+    /// One with this reason.
+    pub fn new(why: impl Into<std::borrow::Cow<'static, str>>) -> LinkEnd {
+        LinkEnd(why.into())
+    }
+}
+
+impl fmt::Display for LinkEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The bytes for one Redis replica, from the reply to its PSYNC on.
+pub trait ReplicaLink: Send {
+    /// Puts the next ones into `out`, which must be empty. They may be sent at once. If there are none, it returns within a second.
+    fn next<'f>(&'f mut self, out: &'f mut Vec<u8>) -> BoxFuture<'f, Result<(), LinkEnd>>;
+
+    /// Whether [`ReplicaLink::next`] has returned the reply.
+    fn has_begun(&self) -> bool;
+
+    /// Returns when the replica must be disconnected, although it may not have read all bytes.
+    fn cut_off(&self) -> BoxFuture<'static, LinkEnd>;
+
+    /// The replica has applied the stream up to `offset`.
+    fn acknowledge(&self, offset: u64);
+}
+
 /// What INFO REPLICATION shows of the link to a primary, at one instant.
 #[derive(Default)]
 pub struct LinkInfo {
@@ -305,6 +337,14 @@ pub trait Operations: Send + Sync {
 
     /// Writes all keys into an RDB file, for SYNC.
     fn write_rdb_file(&self, server: Arc<Server>) -> BoxFuture<'static, io::Result<RdbFile>>;
+
+    /// Begins to serve PSYNC. `client` is the ID of the connection, and the replica's address as INFO shows it.
+    fn link_replica(
+        &self,
+        server: Arc<Server>,
+        request: &ReplicaRequest,
+        client: (u64, String),
+    ) -> Result<Box<dyn ReplicaLink>, LinkEnd>;
 
     /// Runs REPLICAOF in a transaction that has locked all partitions. Returns the text of the reply.
     fn change_role(

@@ -1,8 +1,9 @@
 //! The arguments of `larder export`.
 
+use super::output::Contents;
 use crate::remote::ConnectOptions;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use config::flags::{setting, switch};
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -18,10 +19,8 @@ pub struct ExportRequest {
     pub is_offline: bool,
     /// Write lines of JSON instead of an RDB file.
     pub is_json: bool,
-    /// The newest RDB version that the target server supports.
-    pub version_max: Option<u16>,
-    /// Use a newer RDB version only for data, not for statistics. This is the default without `version_max`.
-    pub prefers_lowest: bool,
+    /// What an RDB file has.
+    pub contents: Contents,
     /// The file's name suggests JSON, but no format was specified.
     pub is_misnamed: bool,
     /// Write a line for each job of a queue.
@@ -48,6 +47,15 @@ impl ExportRequest {
                     "With --rdb-version: omit the active times of stream consumers, so that the file has version 10 \
                      unless a hash field expires",
                 ),
+                Arg::new("without")
+                    .long("without")
+                    .value_name("TYPE")
+                    .value_parser(["json", "bloom"])
+                    .action(ArgAction::Append)
+                    .help("Omit the keys of this type from an RDB file, for a target that lacks the module"),
+                switch("expired").requires("data-dir").help(
+                    "With --data-dir: also write the keys and fields that have expired, but were not removed yet",
+                ),
                 setting("data-dir").conflicts_with_all(ConnectOptions::args().map(|arg| arg.get_id().clone())),
             ])
             .after_help(EXPORT_HELP)
@@ -58,13 +66,21 @@ impl ExportRequest {
         let file = matches.get_one::<PathBuf>("path")?;
         let is_json_name =
             |ending: &OsStr| ["json", "jsonl", "ndjson"].iter().any(|json| ending.eq_ignore_ascii_case(json));
+        let omits = |kind: &str| matches.get_many::<String>("without").into_iter().flatten().any(|named| named == kind);
         Some(ExportRequest {
             file: file.clone(),
             server: ConnectOptions::of(matches)?,
             is_offline: matches.contains_id("data-dir"),
             is_json: matches.get_one::<String>("format").is_some_and(|format| format == "json"),
-            version_max: matches.get_one::<u16>("rdb-version").copied(),
-            prefers_lowest: matches.get_flag("lowest-version") || !matches.contains_id("rdb-version"),
+            contents: Contents {
+                version: rdb::ReaderVersion {
+                    max: matches.get_one::<u16>("rdb-version").copied(),
+                    prefers_lowest: matches.get_flag("lowest-version") || !matches.contains_id("rdb-version"),
+                },
+                has_expired: matches.get_flag("expired"),
+                omits_json: omits("json"),
+                omits_bloom: omits("bloom"),
+            },
             is_misnamed: file.extension().is_some_and(is_json_name)
                 && matches.value_source("format") == Some(ValueSource::DefaultValue),
             has_jobs: matches.get_flag("jobs"),

@@ -52,6 +52,10 @@ pub fn export(request: &ExportRequest, loaded: &Loaded, out: &mut dyn Write) -> 
         eprintln!("larder: --jobs needs --format json, because an RDB file cannot hold queues");
         return Exit::Usage;
     }
+    if request.is_json && (request.contents.omits_json || request.contents.omits_bloom) {
+        eprintln!("larder: --without applies only to an RDB file");
+        return Exit::Usage;
+    }
     if request.is_misnamed {
         eprintln!("larder: warning: {} will be an RDB file; --format json writes JSON", request.file.display());
     }
@@ -98,7 +102,12 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
     let skipped: Vec<u8> = gaps.iter().map(|gap| gap.db.0).collect();
     // The first command shows whether the server accepts the client's certificate and credentials.
     let (info, mut connection) = connected
-        .and_then(|mut connection| Ok((connection.keyspace_info(&skipped)?, connection)))
+        .and_then(|mut connection| {
+            if request.contents.has_expired {
+                connection.execute(&[b"CLIENT", b"IMPORT-SOURCE", b"ON"])?;
+            }
+            Ok((connection.keyspace_info(&skipped)?, connection))
+        })
         .map_err(|failure| failure.message(&request.server.address(&loaded.settings)))?;
     let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default());
 
@@ -111,7 +120,7 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
         (false, true) => return Err("only `--format json` can be written to standard output".to_owned()),
         (false, false) => {
             let writer = Box::new(rdb::FileWriter::new(create()?).map_err(file_error)?);
-            Output::Rdb { writer, version_max: request.version_max, prefers_lowest: request.prefers_lowest }
+            Output::Rdb { writer, contents: request.contents }
         }
     };
     let mut report = Report::default();

@@ -6,30 +6,58 @@ use super::value::Spool;
 use base::TimeMs;
 use env::{Clock, RealClock};
 use memchr::memmem;
-use rdb::{Attribute, Joined, Part};
+use rdb::{Attribute, Joined, Object, Part, ReaderVersion};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
+/// The first byte of the payload of a module's value.
+const TYPE_MODULE: u8 = 7;
+
+/// What an RDB file has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Contents {
+    pub(super) version: ReaderVersion,
+    /// Also the keys and fields that have expired, but are not removed yet.
+    pub(super) has_expired: bool,
+    pub(super) omits_json: bool,
+    pub(super) omits_bloom: bool,
+}
+
+impl Contents {
+    fn omits(self, payload: &[u8]) -> io::Result<bool> {
+        if payload.first() != Some(&TYPE_MODULE) || self.omits_json == self.omits_bloom {
+            return Ok(payload.first() == Some(&TYPE_MODULE) && self.omits_json);
+        }
+        let is_json = matches!(rdb::decode_dump(payload).map_err(io::Error::other)?, Object::Json(_));
+        Ok(is_json == self.omits_json)
+    }
+}
+
 /// The file that is being written.
 pub(super) enum Output {
-    /// `version_max` is the argument of `--rdb-version`.
-    Rdb { writer: Box<rdb::FileWriter<BufWriter<File>>>, version_max: Option<u16>, prefers_lowest: bool },
+    Rdb {
+        writer: Box<rdb::FileWriter<BufWriter<File>>>,
+        contents: Contents,
+    },
     /// `has_jobs` is `--jobs`.
-    Json { out: Box<dyn Write>, has_jobs: bool },
+    Json {
+        out: Box<dyn Write>,
+        has_jobs: bool,
+    },
 }
 
 impl Output {
     /// Writes the libraries in a payload of FUNCTION DUMP.
     pub fn libraries(&mut self, payload: &[u8], report: &mut Report) -> io::Result<()> {
         let mut codes = rdb::decode_functions(payload, usize::MAX).map_err(io::Error::other)?;
-        let Output::Rdb { writer, version_max, .. } = self else {
+        let Output::Rdb { writer, contents } = self else {
             for code in &codes {
                 report.add(Loss::Note, "function libraries are not part of JSON", library_name(code));
             }
             return Ok(());
         };
         // Redis runs each library while it loads the file, and refuses the whole file if one fails.
-        let is_for_redis = matches!(version_max, Some(10 | 12..=79));
+        let is_for_redis = matches!(contents.version.max, Some(10 | 12..=79));
         codes.retain(|code| {
             let needs_valkey = memmem::find(code, b"server.register_function").is_some();
             if needs_valkey {
@@ -62,8 +90,12 @@ impl Output {
         report: &mut Report,
     ) -> io::Result<bool> {
         match self {
-            Output::Rdb { writer, version_max, prefers_lowest } => {
-                let mut target = Target::new(*version_max, *prefers_lowest);
+            Output::Rdb { writer, contents } => {
+                if contents.omits(&payload)? {
+                    report.add(Loss::Whole, "a type that --without names", name);
+                    return Ok(false);
+                }
+                let mut target = Target::new(contents);
                 let Some(payload) = target.convert(payload)? else { return Ok(false) };
                 target.report(name, report);
                 writer.key(name, &payload, expires)?;
@@ -86,8 +118,8 @@ impl Output {
         report: &mut Report,
     ) -> io::Result<bool> {
         match self {
-            Output::Rdb { writer, version_max, prefers_lowest } => {
-                let (mut target, mut joined) = (Target::new(*version_max, *prefers_lowest), Joined::default());
+            Output::Rdb { writer, contents } => {
+                let (mut target, mut joined) = (Target::new(contents), Joined::default());
                 let mut convert =
                     |payload: io::Result<Vec<u8>>| payload.and_then(|payload| target.convert(payload)).transpose();
                 for payload in parts.payloads().filter_map(&mut convert) {
@@ -120,37 +152,25 @@ impl Output {
 
 /// Converts the payloads of one key to the RDB version that was asked for.
 struct Target {
-    version_max: Option<u16>,
-    prefers_lowest: bool,
+    version: ReaderVersion,
     /// One time for all parts, so that a part has the same fields when it is measured and when it is written.
-    now: Option<TimeMs>,
+    now: TimeMs,
     lost: Option<(Loss, &'static str)>,
 }
 
 impl Target {
-    fn new(version_max: Option<u16>, prefers_lowest: bool) -> Target {
-        Target { version_max, prefers_lowest, now: None, lost: None }
+    fn new(contents: &Contents) -> Target {
+        let now = if contents.has_expired { TimeMs(i64::MIN) } else { RealClock::new().wall_ms() };
+        Target { version: contents.version, now, lost: None }
     }
 
     /// Returns `None` if all of the payload has expired.
     fn convert(&mut self, payload: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
-        let version = rdb::payload_version(&payload).map_err(io::Error::other)?;
-        // Version 11 adds only a statistic. Unless it was asked for, that must not exclude Redis 7.0.
-        // Versions 13 and 14 must be asked for, too, because a file cannot have them together with Valkey's.
-        let is_of_redis_8 = matches!(version, 13 | 14);
-        let target = match self.version_max {
-            Some(max @ 13..80) if is_of_redis_8 => max,
-            _ if self.prefers_lowest && (version == 11 || is_of_redis_8) => 10,
-            Some(max) if is_of_redis_8 => max.min(11),
-            max => max.unwrap_or(version),
+        let Some(converted) = self.version.convert(payload, self.now).map_err(io::Error::other)? else {
+            return Ok(None);
         };
-        if version <= target {
-            return Ok(Some(payload));
-        }
-        let now = *self.now.get_or_insert_with(|| RealClock::new().wall_ms());
-        let Some(older) = rdb::downgrade(&payload, target, now).map_err(io::Error::other)? else { return Ok(None) };
-        self.lost = older.dropped.map(|attribute| describe(attribute, target)).or(self.lost);
-        Ok(Some(older.payload))
+        self.lost = converted.dropped.map(|attribute| describe(attribute, self.version)).or(self.lost);
+        Ok(Some(converted.payload))
     }
 
     fn report(&self, name: &[u8], report: &mut Report) {
@@ -160,8 +180,8 @@ impl Target {
     }
 }
 
-fn describe(attribute: Attribute, target: u16) -> (Loss, &'static str) {
-    match (attribute, target) {
+fn describe(attribute: Attribute, version: ReaderVersion) -> (Loss, &'static str) {
+    match (attribute, version.holds_field_expiry(TimeMs(0))) {
         (Attribute::ConsumerActiveTime, _) => {
             (Loss::Note, "streams without the active time of consumers, which needs --rdb-version 11, 12 or 80")
         }
@@ -177,7 +197,7 @@ fn describe(attribute: Attribute, target: u16) -> (Loss, &'static str) {
             "streams without the recent messages of idempotent producers, whose released entries belong to a consumer \
              `xnack`; --rdb-version 14 avoids both",
         ),
-        (Attribute::FieldExpiry, ..12) => {
+        (Attribute::FieldExpiry, false) => {
             (Loss::Attribute, "hashes without the expiry times of fields, which need --rdb-version 12 or 80")
         }
         (Attribute::FieldExpiry, _) => {

@@ -97,7 +97,8 @@ impl Feed {
         }
         for name in feed.spool.list("")? {
             let start = name.split('.').next().and_then(|digits| u64::from_str_radix(digits, 16).ok());
-            let is_needed = feed.stored.iter().any(|stored| Some(stored.start) == start) && !name.ends_with(".tmp");
+            let is_needed = feed.stored.iter().any(|stored| Some(stored.start) == start)
+                && Path::new(&*name).extension().is_none_or(|ending| ending != "tmp");
             match feed.spool.locate(&name) {
                 _ if is_needed => {}
                 path if path.is_dir() => feed.spool.remove_all(&name)?,

@@ -30,7 +30,7 @@ pub fn create_child(
     let (target, shards) = (dir_of(data_dir, shard), data_dir.join(SHARDS_DIR));
     let dir = target.with_extension("tmp");
     remove_dir_if_exists(&dir)?;
-    COPIED_DIRS.iter().try_for_each(|name| RealDisk::open(&dir.join(name)).map(drop).at(&dir))?;
+    COPIED_DIRS.iter().try_for_each(|name| RealDisk::open(dir.join(name)).map(drop).at(&dir))?;
     node.copy_files().and_then(|files| link_snapshot(&files, &source, &dir)).at(&dir)?;
     fs::copy(source.join(VOTE_PATH), dir.join(VOTE_PATH)).at(&dir)?;
     for inner in COPIED_DIRS.iter().map(|name| dir.join(name)).chain([dir.clone()]) {

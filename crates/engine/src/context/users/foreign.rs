@@ -30,7 +30,6 @@ const COMMANDS: &[&str] = &[
     "arseek",
     "arset",
     "failover",
-    "psync",
     "restore-asking",
     "sflush",
     "trimslots",

@@ -90,6 +90,12 @@ impl Cluster {
         self.handle_inputs();
     }
 
+    /// As [`Cluster::propose`], but on the driver's thread. So the caller may have locked partitions.
+    pub(crate) fn request_proposal(&self) {
+        self.push(Input::Proposal);
+        self.send(Message::Resume);
+    }
+
     fn push(&self, input: Input) {
         if let Some(inputs) = &mut *self.inputs.lock()
             && !matches!((&input, inputs.back()), (Input::Proposal, Some(Input::Proposal)))

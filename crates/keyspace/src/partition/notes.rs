@@ -1,0 +1,34 @@
+//! What the effects of a batch do not say, but a [tracer](crate::shard::tracer) needs to repeat them on another kind of server.
+//!
+//! Invariant: the notes are in the order of their effects, and a rollback removes them with these.
+
+use super::Partition;
+use values::value::Kind;
+
+/// A fact about the state before an effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// The key of an effect had expired, so it was deleted first. No effect says so.
+    Expired {
+        /// Its physical database.
+        db: u8,
+        /// Its name.
+        key: Box<[u8]>,
+    },
+    /// For each insertion into a list: the element that had the index. `None` at the end of the list.
+    Displaced(Option<Box<[u8]>>),
+    /// For each `PutGroup` and `See` of a stream: whether it has created the group or the consumer.
+    Created(bool),
+    /// For each `TransferOut`: the type of the value.
+    Transferred(Kind),
+}
+
+impl Partition {
+    /// Keeps a note, if the partition is traced.
+    #[inline]
+    pub(super) fn note(&mut self, note: impl FnOnce() -> Note) {
+        if self.is_traced {
+            self.notes.push(note());
+        }
+    }
+}

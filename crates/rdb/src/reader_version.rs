@@ -1,0 +1,63 @@
+//! What the server that reads a payload or a file can hold.
+
+use crate::decode::REDIS_EXPIRE_MS_MAX;
+use crate::format::{
+    VERSION_REDIS_7_0, VERSION_REDIS_7_2, VERSION_REDIS_7_4, VERSION_REDIS_8_6, VERSION_REDIS_8_8, VERSIONS_VALKEY,
+};
+use crate::{Downgraded, DumpError, downgrade, payload_version};
+use base::TimeMs;
+
+/// The RDB versions of a reader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReaderVersion {
+    /// The newest one, if it is known.
+    pub max: Option<u16>,
+    /// A newer version than 10 is used only for data, not for statistics.
+    pub prefers_lowest: bool,
+}
+
+impl ReaderVersion {
+    /// The version in which the reader gets a payload of `version`, unless that is lower.
+    pub fn target_for(self, version: u16) -> u16 {
+        // Version 11 adds only a statistic. Unless it was asked for, that must not exclude Redis 7.0.
+        // Versions 13 and 14 must be asked for, too, because a file cannot have them together with Valkey's.
+        let is_of_redis_8 = matches!(version, VERSION_REDIS_8_6 | VERSION_REDIS_8_8);
+        match self.max {
+            Some(max) if is_of_redis_8 && self.holds_producers() => max,
+            _ if self.prefers_lowest && (version == VERSION_REDIS_7_2 || is_of_redis_8) => VERSION_REDIS_7_0,
+            Some(max) if is_of_redis_8 => max.min(VERSION_REDIS_7_2),
+            max => max.unwrap_or(version),
+        }
+    }
+
+    /// Rewrites a payload if the reader needs that. Returns `None` if all of it has then expired at `now`.
+    ///
+    /// # Errors
+    /// It is not a payload that DUMP returns.
+    pub fn convert(self, payload: Vec<u8>, now: TimeMs) -> Result<Option<Downgraded>, DumpError> {
+        let version = payload_version(&payload)?;
+        match self.target_for(version) {
+            target if target < version => downgrade(&payload, target, now),
+            _ => Ok(Some(Downgraded { payload, dropped: None })),
+        }
+    }
+
+    fn is_valkey(self) -> bool {
+        self.max.is_some_and(|max| VERSIONS_VALKEY.contains(&max))
+    }
+
+    /// Whether a field of a hash can expire at this time.
+    pub fn holds_field_expiry(self, at: TimeMs) -> bool {
+        self.is_valkey() || self.max.is_none_or(|max| VERSION_REDIS_7_4 <= max) && at.0 as u64 <= REDIS_EXPIRE_MS_MAX
+    }
+
+    /// Whether streams have idempotent producers.
+    pub fn holds_producers(self) -> bool {
+        Some(VERSION_REDIS_8_6) <= self.max && !self.is_valkey()
+    }
+
+    /// Whether a pending entry can belong to no consumer.
+    pub fn holds_released_entries(self) -> bool {
+        Some(VERSION_REDIS_8_8) <= self.max && !self.is_valkey()
+    }
+}
