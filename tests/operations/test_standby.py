@@ -138,7 +138,7 @@ def test_no_command_changes_a_standby(start_server, tmp_path):
 @long
 def test_a_standby_expires_nothing_and_runs_no_job_until_it_is_promoted(primary, tmp_path):
     assert primary.call("SET", "brief", "value", "PX", 3000) == b"OK"
-    assert primary.call("ADDJOB", "mail", "body", 0) and primary.call("GETJOB", "LEASE", 3000, "FROM", "mail")
+    assert primary.call("ADDJOB", "mail", "body", 0) and primary.call("GETJOB", "LEASE", 3, "FROM", "mail")
     expiry_ms = now_ms(primary) + 3000
     assert primary.stop() == 0
     with new_standby(tmp_path, amqp=True) as standby:

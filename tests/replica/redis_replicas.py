@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import re
 from collections.abc import Iterator
+from typing import Any
 
 from tests.harness import Server, run_larder, wait_until
 from tests.harness.primary import Primary, contents
@@ -37,12 +38,24 @@ def await_replica(replica: Server, primary: Server) -> None:
     wait_until(lambda: replica.call("GET", "marker") == marker, "the replica catches up")
 
 
+def with_consumer_xnack(value: Any) -> Any:
+    """A released entry has no consumer. In a replica that cannot release entries, it has the consumer `xnack`."""
+    if value[0] == b"stream":
+        for _, pending in value[1][2].values():
+            pending[:] = [[entry, consumer or b"xnack"] for entry, consumer in pending]
+    return value
+
+
 def assert_equal(replica: Server, primary: Server) -> None:
     await_replica(replica, primary)
     # A replica ignores the errors of its primary's commands.
     assert replica.info("stats")["unexpected_error_replies"] == "0", replica.log_path.read_text()[-2000:]
     has_field_ttl = 12 <= rdb_version_of(replica)
-    assert contents(replica, has_field_ttl=has_field_ttl) == contents(primary, has_field_ttl=has_field_ttl)
+    theirs, ours = (contents(server, has_field_ttl=has_field_ttl) for server in (replica, primary))
+    if rdb_version_of(replica) != 14:
+        ours = {key: with_consumer_xnack(value) for key, value in ours.items()}
+    differences = {key: (theirs.get(key), ours.get(key)) for key in theirs | ours if theirs.get(key) != ours.get(key)}
+    assert not differences, "\n".join(f"{key}:\n{one}\n{other}" for key, (one, other) in differences.items())
 
 
 def verify(replica: Server, primary: Server) -> None:

@@ -87,7 +87,7 @@ def test_every_writing_command_reaches_the_replica(start_server):
     world = World(server)
     commands = [row for command in server.call("COMMAND") for row in command[-1] or [command]]
     writes = {name.decode() for name, _, flags, *_ in commands if b"write" in flags}
-    with replica_of(server, valkey()) as replica:
+    with replica_of(server, redis8()) as replica:
         for row in Resp.rows:
             if (name := row.request.split()[0].lower()) in writes:
                 Resp().reset(world)
@@ -110,16 +110,12 @@ def test_a_write_to_an_expired_key_begins_a_new_value(server, replica):
     assert_equal(replica, server)
 
 
-def test_a_key_that_would_have_expired_during_the_export_keeps_its_later_expiry(server):
-    run(server, "SET session value PX 1000; HSET h f v")
-    with server.connect() as client:
-        client.send(b"PSYNC ? -1\r\n")
-        wait_until(lambda: replica_lines(server), "the snapshot is pinned")
-    assert server.call("DEBUG", "SET-ACTIVE-EXPIRE", 0) == b"OK"
-    time.sleep(1)
+def test_only_the_primary_removes_an_expired_key(server):
+    """A command in the stream may extend a key that expires while the snapshot is written."""
+    run(server, "DEBUG SET-ACTIVE-EXPIRE 0; SET session value PX 1; SET other value")
     with replica_of(server) as replica:
         await_replica(replica, server)
-        assert replica.call("DBSIZE") == 3, "only the primary removes a key"
+        assert replica.call("DBSIZE") == 3
         assert server.call("DEBUG", "SET-ACTIVE-EXPIRE", 1) == b"OK"
         wait_until(lambda: replica.call("DBSIZE") == 2, "the key is deleted")
 
@@ -161,9 +157,9 @@ def test_a_replica_continues_within_the_backlog(server, replica):
 
 def test_a_frozen_replica_is_disconnected_and_delays_no_writer(server, replica):
     assert server.call("CONFIG", "SET", "client-output-buffer-limit", "replica 4mb 0 0", "repl-backlog-size", "1mb") == b"OK"
-    offset = replica_lines(server)[0]["offset"]
+    offset = replica_lines(server)[0].get("offset")
     await_replica(replica, server)
-    wait_until(lambda: replica_lines(server)[0]["offset"] != offset, "the limit applies")
+    wait_until(lambda: replica_lines(server)[0].get("offset") != offset, "the limit applies")
     replica.process.send_signal(signal.SIGSTOP)
     with server.connect() as client:
         for number in range(400):
@@ -175,7 +171,7 @@ def test_a_frozen_replica_is_disconnected_and_delays_no_writer(server, replica):
 
 
 def test_a_replica_is_listed_but_not_offered(server, replica):
-    (line,) = wait_until(lambda: [line for line in replica_lines(server) if line["pending_bytes"] == "0"])
+    (line,) = wait_until(lambda: [line for line in replica_lines(server) if line.get("pending_bytes") == "0"])
     assert (line["ip"], line["port"], line["state"]) == ("127.0.0.1", str(replica.port), "online")
     assert server.info("replication")["connected_slaves"] == "0" and server.call("ROLE")[2] == []
     assert server.call("WAIT", 1, 1) == 0
@@ -284,7 +280,7 @@ def test_the_round_trip_of_the_manual(server: Server):
         for line in switch.splitlines():
             run_printed(line)
             if "pending_bytes" in line:
-                wait_until(lambda: replica_lines(server)[0]["pending_bytes"] == "0", "Redis has all writes")
+                wait_until(lambda: replica_lines(server)[0].get("pending_bytes") == "0", "Redis has all writes")
         assert redis.call("ROLE")[0] == b"master"
         found = contents(redis, has_field_ttl=True)
         assert found == contents(server, has_field_ttl=True)

@@ -173,8 +173,8 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
     if !node.keyspace.is_standby() {
         backups.prepare(&node, &settings);
     }
-    // The expiry timer starts now, and must leave the keys of a replica alone.
-    node.keyspace.set_keeps_expired(replicaof::follows_primary(&node));
+    // The expiry timer starts now, and must leave the keys of a replica or an import alone.
+    node.keyspace.set_keeps_expired(replicaof::follows_primary(&node) || settings.import_mode() != 0);
     let reviewer = Reviewer::open(&node, &settings, had_data);
     let running = Arc::clone(&node).start();
     let inputs = Inputs {

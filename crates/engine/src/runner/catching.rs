@@ -63,7 +63,7 @@ impl Call<'_> {
     pub(crate) fn may_catch(&mut self, error: &Error) -> bool {
         let is_catchable = match error.limit() {
             Some(Limit::Quota | Limit::Size | Limit::Queue | Limit::Slot | Limit::Feature) => true,
-            Some(Limit::Memory | Limit::Disk | Limit::Damage | Limit::Stopped) | None => false,
+            Some(Limit::Memory | Limit::Disk | Limit::Damage | Limit::Stopped | Limit::Site) | None => false,
         };
         if !is_catchable || !self.is_in_plain_script() {
             return false;

@@ -1,14 +1,14 @@
 //! Refuses the commands that clients may not run while the server follows a Redis primary, or its site is not the primary.
 //!
 //! Invariant: the role changes only while all partitions are locked, and a command checks it under its own locks. So no
-//! write of a client comes between writes of the primary.
+//! write of a client comes between writes of the primary. The role of the site changes at any time, so its refusal aborts a transaction.
 
 use crate::context::call::Call;
 use crate::context::host::Host;
 use crate::context::session::Session;
 use crate::context::spec::Spec;
 use crate::types::attributes::{Flags, Group};
-use crate::types::error::Error;
+use crate::types::error::{Error, Limit};
 use crate::types::mode::Mode;
 use crate::views::role::Role;
 
@@ -20,7 +20,7 @@ const LOADING: Error = Error::text("LOADING Larder has not loaded all keys of it
 #[cold]
 pub(crate) fn ensure_role_allows(host: &dyn Host, session: &Session, spec: &Spec) -> Result<(), Error> {
     if let Some(refusal) = host.site_role().refusal().filter(|_| spec.flags.has(Flags::WRITE)) {
-        return Err(Error::text(refusal));
+        return Err(Error::at(Limit::Site, refusal));
     }
     let reads_keys = || spec.flags.has(Flags::READONLY) && !matches!(spec.group, Group::Queue | Group::Blob);
     match host.role() {

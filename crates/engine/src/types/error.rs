@@ -62,13 +62,15 @@ pub enum Limit {
     Feature,
     /// The server has stopped a script.
     Stopped,
+    /// The site is not the primary. That can begin in the middle of a transaction.
+    Site,
 }
 
 impl Limit {
     /// The limit whose discriminant is `number`.
     pub fn of_number(number: u8) -> Option<Limit> {
-        use Limit::{Damage, Disk, Feature, Memory, Queue, Quota, Size, Slot, Stopped};
-        [Memory, Disk, Quota, Size, Queue, Damage, Slot, Feature, Stopped]
+        use Limit::{Damage, Disk, Feature, Memory, Queue, Quota, Site, Size, Slot, Stopped};
+        [Memory, Disk, Quota, Size, Queue, Damage, Slot, Feature, Stopped, Site]
             .into_iter()
             .find(|limit| *limit as u8 == number)
     }

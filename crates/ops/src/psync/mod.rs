@@ -120,10 +120,10 @@ impl Feeds {
         for feed in &*self.0.read() {
             let backlog = feed.backlog.lock();
             for replica in backlog.replicas() {
-                let state = if replica.acknowledged.is_some() { "online" } else { "sync" };
-                let offset = replica.acknowledged.unwrap_or(0);
-                let pending_bytes = backlog.end_offset().saturating_sub(replica.acknowledged.unwrap_or(replica.next));
-                lines.push(format!("{},state={state},offset={offset},pending_bytes={pending_bytes}", replica.address));
+                let progress = replica.acknowledged.map_or_else(|| "sync".to_owned(), |offset| {
+                    format!("online,offset={offset},pending_bytes={}", backlog.end_offset().saturating_sub(offset))
+                });
+                lines.push(format!("{},state={progress}", replica.address));
             }
         }
         // Writing to a string cannot fail.

@@ -262,10 +262,6 @@ impl Executor {
         if server.must_forward() || server.share() == Share::NONE {
             return Err(Stop::Elsewhere);
         }
-        let is_write = server.node.keyspace.is_standby() && matches!(request.kind, Kind::Prepare | Kind::Run);
-        if let Some(refusal) = engine::role::SiteRole::Standby.refusal().filter(|_| is_write) {
-            return Err(Error::text(refusal).into());
-        }
         let is_main = server.shard() == 0;
         if is_main && request.kind != Kind::Lock && !(commands.is_empty() && request.keys.is_empty()) {
             return Err(Truncated.into());
@@ -281,6 +277,12 @@ impl Executor {
             (None, _) => Work { commands, ..Work::default() },
         };
         let (mut commands, changes) = (parse(work.commands)?, Changes::decode(work.changes, self.session.db)?);
+        // The changes of a script arrive without a command that could be refused. A standby cannot even store an intent.
+        let is_write = !changes.effects.is_empty() || server.node.keyspace.is_standby();
+        let refusal = server.process.site.role().refusal().filter(|_| is_write);
+        if let Some(refusal) = refusal.filter(|_| matches!(request.kind, Kind::Prepare | Kind::Run)) {
+            return Err(Error::at(Limit::Site, refusal).into());
+        }
         if self.may_have_to_wait() && intent.is_none() {
             let first = commands.commands().max_by_key(|(resolved, _)| resolved.spec.flags.is_held());
             if let Some((resolved, args)) = first {
