@@ -243,10 +243,14 @@ def test_payloads_and_snapshots_suit_their_reader(server, program, tmp_path):
         reader.start()
         version = rdb_version_of(reader)
         assert server.call("CONFIG", "SET", "dump-rdb-version", version) == b"OK"
-        for key in ("h", "x"):
-            assert reader.call("RESTORE", key, 0, server.call("DUMP", key)) == b"OK"
         expected = contents(server, has_field_ttl=12 <= version)
-        assert contents(reader, has_field_ttl=12 <= version) == expected
+        for key, fits in [(b"h", 12 <= version), (b"x", version == 14)]:
+            payload = server.call("DUMP", key)
+            if fits:
+                assert reader.call("RESTORE", key, 0, payload) == b"OK"
+                assert contents(reader, has_field_ttl=True)[0, key] == expected[0, key]
+            else:
+                assert "cannot hold" in str(payload)
         reader.kill()
         run_program("redis-cli", "-p", server.port, "--rdb", reader.dir / "dump.rdb")
         reader.start()
@@ -285,3 +289,35 @@ def test_the_round_trip_of_the_manual(server: Server):
         found = contents(redis, has_field_ttl=True)
         assert found == contents(server, has_field_ttl=True)
         assert found[5, b"rounds"][1] == [b"%d" % number for count in (first.round_count, second.round_count) for number in range(count)]
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_default_settings_lose_no_transaction(server, program):
+    with Primary("--replicaof", server.host, server.port, program=program) as replica:
+        replica.start()
+        await_replica(replica, server)
+        run(server, "MULTI; HSETEX h EX 9000 FIELDS 1 f v; XADD x IDMP p m 1-1 f v; SET key value; EXEC")
+        assert_equal(replica, server)
+
+
+def test_a_count_that_the_replica_has_cached_becomes_stale(server, replica):
+    for start in (0, 5000, 10_000):
+        assert server.call("PFADD", "visitors", *range(start, start + 5000)) == 1
+        await_replica(replica, server)
+        assert replica.call("PFCOUNT", "visitors") == pytest.approx(start + 5000, rel=0.03)
+
+
+@long
+def test_what_a_former_leader_has_replayed_does_not_reach_its_next_replica(start_cluster):
+    cluster = start_cluster("--partitions 1")
+    first, second = cluster.leader(), cluster.follower()
+    with replica_of(first) as replica:
+        run(first, "RPUSH list a b")
+        await_replica(replica, first)
+        assert replica.call("REPLICAOF", "NO", "ONE") == b"OK"
+        run(second, "CLUSTER FAILOVER; LINSERT list BEFORE b x")
+        run(first, "CLUSTER FAILOVER")
+        assert replica.call("REPLICAOF", first.host, first.port) == b"OK"
+        wait_until(lambda: replica.call("LLEN", "list") == 3, "the replica has loaded the snapshot")
+        run(first, "LINSERT list BEFORE a y")
+        assert_equal(replica, first)

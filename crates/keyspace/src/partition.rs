@@ -499,8 +499,9 @@ impl Partition {
     fn find_current(&mut self, db: u8, key: &[u8], stamp: &Stamp) -> Option<Place> {
         let (place, entry) = self.db(db).find_entry(hash_bytes(key), key)?;
         if has_expired(entry.expires(), stamp.time) {
+            let is_own = entry.version() == stamp.version;
             self.delete(db, key, stamp);
-            self.note(|| Note::Expired { db, key: key.into() });
+            self.note(|| Note::Expired { db, key: key.into(), is_own });
             return None;
         }
         Some(place)

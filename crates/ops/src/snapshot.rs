@@ -15,6 +15,7 @@ use crate::backup::write;
 use budget::{Charge, Part, Promise};
 use config::redact::UserData;
 use config::{SettingId, Settings};
+use engine::role::ReplicaProfile;
 use keyspace::Kind;
 use node::cluster::files::CopiedFile;
 use rdb::ReaderVersion;
@@ -39,6 +40,8 @@ const EXPORT_PROCESSES_BYTES: u64 = 16 << 20;
 const EXPORT_EXCESS_BYTES: u64 = 40 << 20;
 /// That of Redis 7.4, the first with expiring fields.
 const VERSION_DEFAULT: u16 = 12;
+/// That of Redis 7.0.
+const VERSION_MIN: u16 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Parts of the reasons that `larder export` gives for data that no RDB file can hold.
 const UNREPRESENTABLE: [&str; 4] = ["(a queue cannot", "(a type that", "(buckets of blobs", "(libraries that call"];
@@ -55,16 +58,25 @@ pub(crate) struct Dialect {
     is_replica: bool,
 }
 
+fn configured_version(settings: &Settings) -> Option<u16> {
+    settings.text(const { SettingId::of("dump-rdb-version") }).parse().ok()
+}
+
 impl Dialect {
     /// That of `redis-cli --rdb`.
     pub(crate) fn of_download(settings: &Settings) -> Dialect {
-        Dialect { has_json: true, has_bloom: true, is_replica: false, ..Dialect::of_replica(settings, None) }
+        let max = configured_version(settings);
+        let version = ReaderVersion { max: max.or(Some(VERSION_DEFAULT)), prefers_lowest: max.is_none() };
+        Dialect { version, has_json: true, has_bloom: true, is_replica: false }
     }
 
-    /// That of a replica, which may have announced its RDB version.
-    pub(crate) fn of_replica(settings: &Settings, announced: Option<u16>) -> Dialect {
-        let max = announced.or_else(|| settings.text(const { SettingId::of("dump-rdb-version") }).parse().ok());
-        let version = ReaderVersion { max: max.or(Some(VERSION_DEFAULT)), prefers_lowest: max.is_none() };
+    /// That of a replica. One that may be Redis 7.0 gets no later command, because it would discard the whole transaction.
+    pub(crate) fn of_replica(settings: &Settings, profile: ReplicaProfile) -> Dialect {
+        // Valkey announces its version. For Redis, 11 adds only a statistic, and the export takes it for Valkey.
+        let configured = configured_version(settings).map(|max| if max == 11 { VERSION_MIN } else { max });
+        let assumed = if profile.is_redis_8 { VERSION_DEFAULT } else { VERSION_MIN };
+        let version =
+            ReaderVersion { max: profile.rdb_version.or(configured).or(Some(assumed)), prefers_lowest: false };
         let modules = settings.text(const { SettingId::of("replica-modules") });
         let has = |module: &str| modules == module || modules == "all";
         Dialect { version, has_json: has("json"), has_bloom: has("bloom"), is_replica: true }

@@ -51,8 +51,15 @@ impl ReaderVersion {
         self.is_valkey() || self.max.is_none_or(|max| VERSION_REDIS_7_4 <= max) && at.0 as u64 <= REDIS_EXPIRE_MS_MAX
     }
 
+    /// Whether it may load a function library. Redis refuses one that uses Valkey's names, and with it a whole file.
+    pub fn loads_library(self, code: &[u8]) -> bool {
+        const VALKEY_ONLY: &[u8] = b"server.register_function";
+        let may_be_valkey = self.max.is_none_or(|max| max == VERSION_REDIS_7_2) || self.is_valkey();
+        may_be_valkey || !code.windows(VALKEY_ONLY.len()).any(|window| window == VALKEY_ONLY)
+    }
+
     /// Whether streams have idempotent producers.
-    pub fn holds_producers(self) -> bool {
+    fn holds_producers(self) -> bool {
         Some(VERSION_REDIS_8_6) <= self.max && !self.is_valkey()
     }
 

@@ -95,19 +95,27 @@ fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
         limit.ensure(filter.shape().bytes() as usize)?;
     }
     let payload = value.and_then(|value| payload(value, now));
-    let max = call.host.setting("dump-rdb-version").and_then(|version| version.parse().ok());
-    let payload = match payload {
-        Some(payload) if max.is_some() && !has_met_unreadable() => {
-            let version = rdb::ReaderVersion { max, prefers_lowest: false };
-            version.convert(payload, now).map_err(|error| refuse!("ERR {error}"))?.map(|converted| converted.payload)
-        }
-        payload => payload,
+    let payload = match (payload, call.host.setting("dump-rdb-version").and_then(|version| version.parse().ok())) {
+        (Some(payload), Some(max)) if !has_met_unreadable() => in_version(payload, max, now)?,
+        (payload, _) => payload,
     };
     match payload {
         Some(payload) => call.reply.bulk(&payload),
         None => call.reply.null(),
     }
     Ok(Flow::Done)
+}
+
+/// Rewrites a payload for `dump-rdb-version`. It must lose no data, because MIGRATE then deletes the key.
+fn in_version(payload: Vec<u8>, max: u16, now: TimeMs) -> Result<Option<Vec<u8>>, Error> {
+    let version = rdb::ReaderVersion { max: Some(max), prefers_lowest: false };
+    let Some(converted) = version.convert(payload, now).map_err(|error| refuse!("ERR {error}"))? else {
+        return Ok(None);
+    };
+    match converted.dropped {
+        None | Some(rdb::Attribute::ConsumerActiveTime) => Ok(Some(converted.payload)),
+        Some(_) => Err(refuse!("ERR the value has attributes that `dump-rdb-version` {max} cannot hold")),
+    }
 }
 
 /// Whether the process has memory for the [`payload`] of the value at `key`, apart from the pages of a collection.

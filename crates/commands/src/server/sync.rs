@@ -67,6 +67,8 @@ fn replconf(call: &mut Call<'_>) -> Result<Flow, Error> {
             replica.get_or_insert_default().port = u16::try_from(call.integer(index + 1)?).unwrap_or(0);
         } else if call.is_word(index, "VERSION") {
             replica.get_or_insert_default().rdb_version = rdb_version_of(call.arg(index + 1));
+        } else if call.is_word(index, "CAPA") && call.is_word(index + 1, "RDB-CHANNEL-REPL") {
+            replica.get_or_insert_default().is_redis_8 = true;
         } else if !["CAPA", "IP-ADDRESS", "RDB-ONLY"].iter().any(|option| call.is_word(index, option)) {
             return Err(refuse!("ERR Unrecognized REPLCONF option: {}", String::from_utf8_lossy(call.arg(index))));
         }
@@ -85,8 +87,8 @@ fn psync(call: &mut Call<'_>) -> Result<Flow, Error> {
     if !may_read_any_key(call) {
         return Err(Error::text("NOPERM PSYNC needs permission to read all keys"));
     }
-    let rdb_version = call.session.replica.and_then(|replica| replica.rdb_version);
-    Ok(Flow::Await(Await::Replica(Box::new(ReplicaRequest { id: call.arg(1).to_vec(), offset, rdb_version }))))
+    let profile = call.session.replica.unwrap_or_default();
+    Ok(Flow::Await(Await::Replica(Box::new(ReplicaRequest { id: call.arg(1).to_vec(), offset, profile }))))
 }
 
 fn sync(call: &mut Call<'_>) -> Result<Flow, Error> {

@@ -23,7 +23,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         kind: Kind::Choice(RDB_VERSIONS),
         default: "auto",
         reload: Live,
-        summary: "Newest RDB version of those who read DUMP, SYNC and PSYNC, unless they announce it: 10 for Redis 7.0, 11 for 7.2 and Valkey 8, 12 for Redis 7.4, 14 for 8.8, 80 for Valkey 9. With `auto`, expiring hash fields suit Valkey in DUMP, and Redis otherwise",
+        summary: "Newest RDB version of those who read DUMP, SYNC and PSYNC, unless they announce it: 10 for Redis 7.0, 11 for 7.2 and Valkey 8, 12 for Redis 7.4, 14 for 8.8, 80 for Valkey 9. With `auto`, expiring hash fields suit Valkey in DUMP, and Redis 7.4 in SYNC",
         ..DATA
     },
     Setting {

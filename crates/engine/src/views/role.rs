@@ -56,6 +56,8 @@ pub struct ReplicaProfile {
     pub port: u16,
     /// The newest one that its release reads.
     pub rdb_version: Option<u16>,
+    /// It has a capability that Redis 8.0 has introduced.
+    pub is_redis_8: bool,
 }
 
 /// What PSYNC asks for.
@@ -65,8 +67,8 @@ pub struct ReplicaRequest {
     pub id: Vec<u8>,
     /// The bytes of it that the replica has.
     pub offset: Option<u64>,
-    /// See [`ReplicaProfile`].
-    pub rdb_version: Option<u16>,
+    /// What it has said before.
+    pub profile: ReplicaProfile,
 }
 
 /// What PROMOTE and DEMOTE ask for.

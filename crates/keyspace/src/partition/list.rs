@@ -9,7 +9,7 @@ impl Partition {
     pub(super) fn list_change(&mut self, db: u8, key: &[u8], change: &ListChange<'_>, stamp: &Stamp) -> Applied {
         self.db_mut(db).note_list_change(key, change);
         let creates = matches!(change, ListChange::Push { .. });
-        let (is_traced, mut note) = (self.is_traced, None);
+        let (is_traced, mut note) = (self.keeps_notes(), None);
         let applied = self.with_collection(db, key, Kind::List, creates, stamp, |value| {
             let Value::List(list) = value else { return Applied::default() };
             if is_traced && let ListChange::Insert { index, .. } = change {

@@ -14,6 +14,8 @@ pub enum Note {
         db: u8,
         /// Its name.
         key: Box<[u8]>,
+        /// An earlier effect of the same batch has written it.
+        is_own: bool,
     },
     /// For each insertion into a list: the element that had the index. `None` at the end of the list.
     Displaced(Option<Box<[u8]>>),
@@ -24,10 +26,16 @@ pub enum Note {
 }
 
 impl Partition {
-    /// Keeps a note, if the partition is traced.
+    /// Whether a tracer will take the notes of this batch. A closed partition only replays.
+    #[inline]
+    pub(super) fn keeps_notes(&self) -> bool {
+        self.is_traced && !self.is_closed
+    }
+
+    /// Keeps a note, if it is wanted.
     #[inline]
     pub(super) fn note(&mut self, note: impl FnOnce() -> Note) {
-        if self.is_traced {
+        if self.keeps_notes() {
             self.notes.push(note());
         }
     }

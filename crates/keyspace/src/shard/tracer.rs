@@ -13,7 +13,10 @@ use crate::record::fetch::{self, Spilled};
 use base::TimeMs;
 use journal::{Journal, Position, ReadMode};
 use std::sync::Arc;
+use std::time::Duration;
 use values::value::{Kind, Value};
+
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Receives committed records.
 pub trait Tracer: Send + Sync {
@@ -79,13 +82,15 @@ impl TracedRecord<'_> {
 
 impl Keyspace {
     /// Calls `work` while all partitions are locked. `tracer` gets all records after that. A keyspace keeps its first tracer.
-    pub fn begin_trace<R>(&self, tracer: &Arc<dyn Tracer>, work: impl FnOnce() -> R) -> R {
+    ///
+    /// Returns `None` if a partition stays locked, because the others must not wait for a slow script.
+    pub fn begin_trace<R>(&self, tracer: &Arc<dyn Tracer>, work: impl FnOnce() -> R) -> Option<R> {
         self.tracer.get_or_init(|| Arc::clone(tracer));
-        let mut partitions: Vec<_> = self.ids().map(|id| self.lock(id)).collect();
+        let mut partitions: Vec<_> = self.ids().map(|id| self.lock_within(id, LOCK_WAIT_MAX)).collect::<Option<_>>()?;
         for partition in &mut partitions {
-            partition.is_traced = true;
+            (partition.is_traced, partition.notes) = (true, Vec::new());
         }
-        work()
+        Some(work())
     }
 
     pub(crate) fn tracer(&self) -> Option<&dyn Tracer> {

@@ -70,10 +70,11 @@ impl Node {
     ) -> io::Result<(Vec<CopiedFile>, R)> {
         let _files = self.files_lock.lock();
         let mut files = self.checkpoint_files()?;
-        let (written, begun) = self.keyspace.begin_trace(tracer, || {
+        let traced = self.keyspace.begin_trace(tracer, || {
             self.await_commit()?;
             self.write_journal().map(|written| (written, begin()))
-        })?;
+        });
+        let (written, begun) = traced.ok_or_else(|| io::Error::other("a slow command holds a partition"))??;
         self.add_segments(&mut files, written).map(|()| (files, begun))
     }
 

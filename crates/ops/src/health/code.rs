@@ -152,7 +152,7 @@ codes! {
     SearchIndexSkipped, "search-index-skipped", Notice,
         "Larder has the documents, but no `FT` commands. Before you promote it, move the applications that search.";
     ReplicaIncomplete, "replica-incomplete", Notice,
-        "Move jobs and blobs separately. If the replica has the modules for JSON and Bloom filters, set `replica-modules`.";
+        "Move jobs and blobs separately. Tell the server what the replica can hold, with `dump-rdb-version` and `replica-modules`.";
     QueuePaused, "queue-paused", Notice,
         "Jobs are not delivered until you resume the queue.";
     QueueBlocked, "queue-blocked", Notice,

@@ -161,7 +161,8 @@ pub(super) fn stream(
         }
         StreamChange::Claim { who, pending } => pending.held().for_each(|entry| claim(script, target, *who, entry)),
         StreamChange::Release { group, ids } => add_with_ids(script, &[b"XACK", key, group], ids),
-        StreamChange::SetProducers(_) | StreamChange::SetMessage { .. } if !version.holds_producers() => {
+        // Redis 8.6 has producers, but only 8.8 has the command that records a message.
+        StreamChange::SetProducers(_) | StreamChange::SetMessage { .. } if !version.holds_released_entries() => {
             script.is_partial = true;
         }
         StreamChange::SetProducers(state) => {
@@ -201,6 +202,7 @@ fn claim(
     if is_released && dialect.version.holds_released_entries() {
         return script.add(&[b"XNACK", key, who.group, b"FAIL", b"IDS", b"1", &id, b"RETRYCOUNT", &count, b"FORCE"]);
     }
+    script.is_partial |= is_released;
     let consumer = if is_released { rdb::RELEASED_CONSUMER } else { who.consumer };
     script.add(&[
         b"XCLAIM",

@@ -132,7 +132,7 @@ impl Link {
         if server.process.site.is_standby() {
             return Err(LinkEnd::new("a replica cannot follow a standby"));
         }
-        let dialect = Dialect::of_replica(&server.settings, request.rdb_version);
+        let dialect = Dialect::of_replica(&server.settings, request.profile);
         let (feeds, verdict) = (Arc::clone(Feeds::of(&server)), Verdict::default());
         let continued = feeds.find(dialect, server.node.leader_epoch()).and_then(|feed| {
             let offset = request.offset.filter(|_| feed.id.as_bytes() == request.id)?;

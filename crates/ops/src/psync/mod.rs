@@ -50,7 +50,6 @@ struct Feed {
 impl Feed {
     /// Returns false if the feed has ended.
     fn add(&self, record: &TracedRecord<'_>, script: &mut Script) -> bool {
-        script.clear();
         let translated = translate::translate(record, self.dialect, self.id.as_bytes(), script);
         if script.is_partial {
             self.is_partial.store(true, Relaxed);
@@ -62,7 +61,10 @@ impl Feed {
                 backlog.end("a transaction is too large or too intricate for the stream, or its data cannot be read");
             }
         }
-        !backlog.has_ended()
+        let is_running = !backlog.has_ended();
+        drop(backlog);
+        script.clear();
+        is_running
     }
 }
 
@@ -120,9 +122,12 @@ impl Feeds {
         for feed in &*self.0.read() {
             let backlog = feed.backlog.lock();
             for replica in backlog.replicas() {
-                let progress = replica.acknowledged.map_or_else(|| "sync".to_owned(), |offset| {
-                    format!("online,offset={offset},pending_bytes={}", backlog.end_offset().saturating_sub(offset))
-                });
+                let progress = replica.acknowledged.map_or_else(
+                    || "sync".to_owned(),
+                    |offset| {
+                        format!("online,offset={offset},pending_bytes={}", backlog.end_offset().saturating_sub(offset))
+                    },
+                );
                 lines.push(format!("{},state={progress}", replica.address));
             }
         }

@@ -1,5 +1,6 @@
 //! The encoded commands for one record.
 
+use budget::Growth;
 use wire::reply::{Protocol, Reply};
 
 /// A larger buffer is not kept for the next record.
@@ -16,6 +17,9 @@ pub(super) struct Script {
     pub(super) last_db: Option<u8>,
     /// A change was left out, because the replica cannot hold it.
     pub(super) is_partial: bool,
+    /// The process lacks the memory for it, so its commands are incomplete.
+    pub(super) has_overflowed: bool,
+    growth: Growth,
 }
 
 impl Script {
@@ -39,6 +43,11 @@ impl Script {
     /// Begins a command with `words`. The caller adds `more_count` further ones.
     pub(super) fn begin(&mut self, words: &[&[u8]], more_count: u64) -> Reply<'_> {
         self.count += 1;
+        // A key is repeated for each element, so the commands can be far larger than their record.
+        self.has_overflowed |= !self.growth.allows(self.bytes.len());
+        if self.has_overflowed {
+            self.bytes = Vec::new();
+        }
         let mut out = Reply::new(&mut self.bytes, Protocol::Resp2);
         out.array(words.len() + more_count as usize);
         for word in words {

@@ -70,6 +70,7 @@ pub(super) fn translate<'t>(
     placeholder: &'t [u8],
     script: &mut Script,
 ) -> Result<(), Untranslatable> {
+    ensure_room(2 * record.batches.iter().map(|batch| batch.effects.len()).sum::<usize>())?;
     let (captured, transfers) = (BTreeMap::new(), Vec::new());
     let mut translation = Translation {
         record,
@@ -83,7 +84,11 @@ pub(super) fn translate<'t>(
     };
     translation.prepare();
     translation.repeat_effects()?;
-    std::mem::take(&mut translation.captured).into_iter().try_for_each(|(key, batch)| translation.capture(batch, key))
+    translation.invalidate_counts()?;
+    std::mem::take(&mut translation.captured)
+        .into_iter()
+        .try_for_each(|(key, batch)| translation.capture(batch, key))?;
+    if script.has_overflowed { Err(Untranslatable) } else { Ok(()) }
 }
 
 fn effects_of<'t>(batch: &TracedBatch<'t>) -> Effects<'t> {
@@ -140,14 +145,17 @@ impl<'t> Translation<'t, '_> {
                 self.script_in(db).add(&[b"FLUSHDB"]);
             }
         }
-        self.repeats_transfers = self.flushed_dbs == 0 && self.captured.is_empty();
-        for note in batches.iter().flat_map(TracedBatch::notes) {
+        for (batch, note) in batches.iter().flat_map(|batch| batch.notes().iter().map(move |note| (batch, note))) {
             match note {
-                Note::Expired { db, key } if *db < LIBRARY_DB => self.script_in(*db).add(&[b"DEL", key]),
+                Note::Expired { db, key, is_own: true } if *db < LIBRARY_DB => {
+                    self.captured.insert((*db, key), *batch);
+                }
+                Note::Expired { db, key, .. } if *db < LIBRARY_DB => self.script_in(*db).add(&[b"DEL", key]),
                 Note::Transferred(kind) => self.repeats_transfers &= self.dialect.holds(*kind),
                 Note::Expired { .. } | Note::Displaced(_) | Note::Created(_) => {}
             }
         }
+        self.repeats_transfers &= self.flushed_dbs == 0 && self.captured.is_empty();
         for batch in batches.iter().filter(|_| !self.repeats_transfers) {
             for (db, effect) in effects_of(batch).filter(|(db, _)| *db < LIBRARY_DB) {
                 let is_flushed = self.flushed_dbs >> db & 1 == 1;
@@ -188,6 +196,30 @@ impl<'t> Translation<'t, '_> {
         Ok(())
     }
 
+    /// PFCOUNT on a replica caches its result in the value. So each change of a HyperLogLog must mark that as stale again.
+    fn invalidate_counts(&mut self) -> Result<(), Untranslatable> {
+        let is_stale = |bytes: &[u8]| bytes.starts_with(b"HYLL") && bytes.get(15).is_some_and(|byte| byte & 0x80 != 0);
+        let is_stale = |value: Stored<'_>| match value {
+            Stored::Inline(bytes) => is_stale(bytes),
+            Stored::Boxed(Value::Bytes(bytes)) => is_stale(bytes),
+            _ => false,
+        };
+        for batch in self.record.batches {
+            let mut last = None;
+            for (db, effect) in effects_of(batch).filter(|(db, _)| *db < LIBRARY_DB) {
+                if let Effect::PatchString { key, .. } = effect
+                    && last.replace((db, key)) != Some((db, key))
+                    && batch.head_of(db, key).is_some_and(|(kind, _)| kind == Kind::String)
+                    && !self.captured.contains_key(&(db, key))
+                    && self.record.with_value(*batch, (db, key), is_stale).map_err(|_| Untranslatable)?
+                {
+                    self.script_in(db).add(&[b"SETBIT", key, b"120", b"1"]);
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn index_of(&self, id: TransferId<'_>) -> Option<usize> {
         self.transfers.iter().position(|(partition, name, _)| (*partition, *name) == (id.partition, id.name))
     }
@@ -221,6 +253,10 @@ impl<'t> Translation<'t, '_> {
 
     fn repeat_on_libraries(&mut self, effect: &Effect<'_>) {
         match effect {
+            Effect::PutString { key, value, .. } if !self.dialect.version.loads_library(value) => {
+                self.script.is_partial = true;
+                self.script.add(&[b"FUNCTION", b"DELETE", key]);
+            }
             Effect::PutString { value, .. } => self.script.add(&[b"FUNCTION", b"LOAD", b"REPLACE", value]),
             Effect::Delete { key } => self.script.add(&[b"FUNCTION", b"DELETE", key]),
             Effect::FlushDb => self.script.add(&[b"FUNCTION", b"FLUSH"]),
