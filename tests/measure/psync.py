@@ -37,7 +37,9 @@ def main() -> None:
             rounds = [[cpu_us(*pair, *load) for pair in pairs] for _ in range(round_count)]
             valkey, larder = map(statistics.mean, zip(*rounds, strict=True))
             ratios = [ours / theirs for theirs, ours in rounds]
-            print(f"| {name} | {valkey:.2f} | {larder:.2f} | {larder / valkey:.2f} ({min(ratios):.2f}..{max(ratios):.2f}) |")
+            print(
+                f"| {name} | {valkey:.2f} | {larder:.2f} | {larder / valkey:.2f} ({min(ratios):.2f}..{max(ratios):.2f}) |"
+            )
 
 
 if __name__ == "__main__":

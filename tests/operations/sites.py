@@ -144,5 +144,9 @@ class Orders:
         with contextlib.closing(server.http()) as http:
             for number in numbers:
                 response = http.request("GET", f"/v1/blobs/orders/{number}")
-                assert response.body == body_of(number) if number <= count else response.status == 404, (number, response.status, response.body[:200])
+                assert response.body == body_of(number) if number <= count else response.status == 404, (
+                    number,
+                    response.status,
+                    response.body[:200],
+                )
         return count

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.harness import Cluster, ServerDied, wait_until
+from tests.harness import Cluster, Server, ServerDied, wait_until
 from tests.harness.shards import spread
 from tests.operations.backups import flip_bit, take_backup, write_keys
 from tests.operations.recovery import wait_until_archived
@@ -96,3 +96,15 @@ def test_a_cluster_restores_only_if_all_its_nodes_are_empty(tmp_path):
         cluster.wait_until_whole()
         assert [node for node in cluster.nodes if "restoring" in node.log()] == [first]
         assert {orders.check(node) for node in cluster.nodes} == {len(orders.times_ms)}
+
+
+@pytest.mark.long
+def test_a_member_that_knows_no_peers_does_not_restore(start_server, tmp_path):
+    first = start_server("--restore-from", tmp_path, ports=["cluster"])
+    assert first.call("SET", "key", "value") == b"OK"
+    take_backup(first, tmp_path)
+    with (
+        Server("--restore-from", tmp_path, ports=["cluster"]) as wiped,
+        pytest.raises(ServerDied, match="cluster-peers"),
+    ):
+        wiped.start()

@@ -112,6 +112,7 @@ def test_no_command_changes_a_standby(start_server, tmp_path):
     world = World(primary)
     Resp().reset(world)
     world.values["sha"] = world.call("SCRIPT", "LOAD", "return 1").decode()
+    assert world.call("PFADD", "hll", "uncounted") == 1
     with new_standby(tmp_path) as standby:
         standby.start()
         catch_up(standby, primary)
@@ -208,7 +209,8 @@ def test_a_standby_does_not_follow_a_primary_that_has_lost_its_disk(primary, sta
     shutil.rmtree(primary.dir)
     primary.start()
     assert "may be empty" in wait_for_finding(standby, "standby-stopped")["detail"]
-    promote(standby)
+    assert "not fenced" in site_tool(standby, "promote").stderr
+    promote(standby, "--force")
     assert standby.call("GET", "key") == b"value"
 
 

@@ -17,7 +17,9 @@ def rdb_version_of(replica: Server) -> int:
     if "valkey_version" in info:
         return 80
     release = tuple(map(int, info["redis_version"].split(".")[:2]))
-    return next(version for since, version in [((8, 8), 14), ((7, 4), 12), ((7, 2), 11), ((7, 0), 10)] if since <= release)
+    return next(
+        version for since, version in [((8, 8), 14), ((7, 4), 12), ((7, 2), 11), ((7, 0), 10)] if since <= release
+    )
 
 
 @contextlib.contextmanager
@@ -59,7 +61,9 @@ def assert_equal(replica: Server, primary: Server) -> None:
 
 
 def verify(replica: Server, primary: Server) -> None:
-    result = run_larder("verify", f"redis://{replica.host}:{replica.port}", "--host", primary.host, "--port", primary.port)
+    result = run_larder(
+        "verify", f"redis://{replica.host}:{replica.port}", "--host", primary.host, "--port", primary.port
+    )
     assert result.returncode == 0, result
 
 

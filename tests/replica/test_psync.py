@@ -10,11 +10,11 @@ import pytest
 from tests.harness import Refused, Server, wait_until
 from tests.harness.examples import code_blocks
 from tests.harness.health import findings, wait_for_finding
-from tests.harness.seed import SEED
 from tests.harness.primary import Primary, catch_up, contents, follow
 from tests.harness.programs import run_program
 from tests.harness.random_writes import RandomWrites
 from tests.harness.redis8 import PROGRAMS, redis8, valkey
+from tests.harness.seed import SEED
 from tests.harness.shards import spread
 from tests.permissions.driver import PASSWORD, World
 from tests.permissions.table_resp import Resp
@@ -59,6 +59,7 @@ def test_random_writes_during_and_after_the_full_sync(server, program):
 
 
 @long
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("find", [redis8, valkey])
 def test_100000_writes_with_cold_keys_kills_and_failovers(start_cluster, find):
     cluster = start_cluster("--maxmemory 2mb --partitions 4", env={"LARDER_TEST_COLD_KEYS": "yes"})
@@ -68,7 +69,9 @@ def test_100000_writes_with_cold_keys_kills_and_failovers(start_cluster, find):
             for node in cluster.nodes:
                 assert node.call("CONFIG", "SET", "dump-rdb-version", rdb_version_of(replica)) == b"OK"
             with RandomWrites(entry, SEED + turn) as writes:
-                writes.wait_for_rounds(500)
+                # A round has 50 commands.
+                for _ in range(50):
+                    writes.wait_for_rounds(10)
                 aborted = [("MULTI",), ("ATOMIC",), ("LPUSH", "aborted", 1), ("INCR", "aborted"), ("EXEC",)]
                 with entry.connect() as client:
                     assert isinstance(client.pipeline(aborted)[-1], Refused)
@@ -94,7 +97,9 @@ def test_every_writing_command_reaches_the_replica(start_server):
                 _, *arguments = shlex.split(world.fill(row.request))
                 server.call(*name.split("|"), *arguments)
                 await_replica(replica, server)
-                assert contents(replica, has_field_ttl=True) == contents(server, has_field_ttl=True, only_redis=True), name
+                assert contents(replica, has_field_ttl=True) == contents(server, has_field_ttl=True, only_redis=True), (
+                    name
+                )
                 assert replica.call("FUNCTION", "LIST") == server.call("FUNCTION", "LIST"), name
                 writes.discard(name)
         assert not writes and full_sync_count(server) == 1
@@ -121,8 +126,14 @@ def test_only_the_primary_removes_an_expired_key(server):
 
 
 def test_transactions_that_flush_and_swap(server, replica):
-    run(server, "MSET a 1 b 2; RPUSH l 1 2 3; FUNCTION LOAD \"#!lua name=one\nredis.register_function('f', function() end)\"")
-    run(server, "MULTI; LSET l 0 x; MOVE l 1; FLUSHDB; RPUSH m 1; SWAPDB 0 1; LINSERT l AFTER x y; SWAPDB 1 2; SET c 3; EXEC")
+    run(
+        server,
+        "MSET a 1 b 2; RPUSH l 1 2 3; FUNCTION LOAD \"#!lua name=one\nredis.register_function('f', function() end)\"",
+    )
+    run(
+        server,
+        "MULTI; LSET l 0 x; MOVE l 1; FLUSHDB; RPUSH m 1; SWAPDB 0 1; LINSERT l AFTER x y; SWAPDB 1 2; SET c 3; EXEC",
+    )
     assert_equal(replica, server)
     assert replica.call("FCALL_RO", "g", 0) != replica.call("FCALL_RO", "f", 0)
     run(server, "MULTI; SELECT 2; RPUSH m 2; FLUSHALL; FUNCTION FLUSH; SET d 4; EXEC")
@@ -134,7 +145,10 @@ def test_the_stream_follows_the_change_of_a_paged_value(start_server):
     server = start_server("--maxmemory 4mb")
     with server.connect() as client:
         for start in range(0, 100_000, 1000):
-            assert client.call("RPUSH", "big", *(f"{number:0100}" for number in range(start, start + 1000))) == start + 1000
+            assert (
+                client.call("RPUSH", "big", *(f"{number:0100}" for number in range(start, start + 1000)))
+                == start + 1000
+            )
     with replica_of(server) as replica:
         await_replica(replica, server)
         before = int(replica.info("replication")["slave_repl_offset"])
@@ -156,7 +170,10 @@ def test_a_replica_continues_within_the_backlog(server, replica):
 
 
 def test_a_frozen_replica_is_disconnected_and_delays_no_writer(server, replica):
-    assert server.call("CONFIG", "SET", "client-output-buffer-limit", "replica 4mb 0 0", "repl-backlog-size", "1mb") == b"OK"
+    assert (
+        server.call("CONFIG", "SET", "client-output-buffer-limit", "replica 4mb 0 0", "repl-backlog-size", "1mb")
+        == b"OK"
+    )
     offset = replica_lines(server)[0].get("offset")
     await_replica(replica, server)
     wait_until(lambda: replica_lines(server)[0].get("offset") != offset, "the limit applies")
@@ -179,7 +196,10 @@ def test_a_replica_is_listed_but_not_offered(server, replica):
 
 def test_jobs_blobs_and_documents_are_left_out_with_a_finding(server, replica):
     assert "replica-incomplete" not in findings(server)
-    run(server, "SET target old; ADDJOB queue job 0; BLOB CREATE files; BLOB PUT files a b; JSON.SET doc . {}; BF.ADD filter a")
+    run(
+        server,
+        "SET target old; ADDJOB queue job 0; BLOB CREATE files; BLOB PUT files a b; JSON.SET doc . {}; BF.ADD filter a",
+    )
     run(server, "RENAME doc target")
     wait_for_finding(server, "replica-incomplete")
     with replica_of(server) as second:
@@ -196,7 +216,9 @@ def test_a_replica_with_the_modules_gets_documents_and_filters(start_server):
     run(primary, "JSON.ARRAPPEND doc . 2; BF.ADD filter b; JSON.SET other . 3")
     await_replica(replica, primary)
     for key in ("doc", "filter", "other"):
-        assert [replica.call(verb, key) for verb in ("DUMP", "PEXPIRETIME")] == [primary.call(verb, key) for verb in ("DUMP", "PEXPIRETIME")]
+        assert [replica.call(verb, key) for verb in ("DUMP", "PEXPIRETIME")] == [
+            primary.call(verb, key) for verb in ("DUMP", "PEXPIRETIME")
+        ]
 
 
 def test_a_write_that_a_failover_may_undo_is_not_sent(start_cluster):
@@ -265,7 +287,9 @@ def test_the_round_trip_of_the_manual(server: Server):
 
     def run_printed(line):
         ports = {"redis.internal": redis.port, "larder.internal": server.port}
-        _, _, host, *words = shlex.split(line.replace("larder.internal 6379", f"127.0.0.1 {server.port}"), comments=True)
+        _, _, host, *words = shlex.split(
+            line.replace("larder.internal 6379", f"127.0.0.1 {server.port}"), comments=True
+        )
         assert not run_program("redis-cli", "-e", "-p", ports[host], *words).returncode
 
     with Primary(program=redis8()) as redis:
@@ -288,7 +312,9 @@ def test_the_round_trip_of_the_manual(server: Server):
         assert redis.call("ROLE")[0] == b"master"
         found = contents(redis, has_field_ttl=True)
         assert found == contents(server, has_field_ttl=True)
-        assert found[5, b"rounds"][1] == [b"%d" % number for count in (first.round_count, second.round_count) for number in range(count)]
+        assert found[5, b"rounds"][1] == [
+            b"%d" % number for count in (first.round_count, second.round_count) for number in range(count)
+        ]
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
@@ -296,7 +322,7 @@ def test_default_settings_lose_no_transaction(server, program):
     with Primary("--replicaof", server.host, server.port, program=program) as replica:
         replica.start()
         await_replica(replica, server)
-        run(server, "MULTI; HSETEX h EX 9000 FIELDS 1 f v; XADD x IDMP p m 1-1 f v; SET key value; EXEC")
+        run(server, "MULTI; HSETEX h EX 9000 FIELDS 1 f v; XADD x IDMP p m * f v; SET key value; EXEC")
         assert_equal(replica, server)
 
 

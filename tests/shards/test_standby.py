@@ -115,6 +115,10 @@ def test_no_command_changes_a_standby_with_a_spread_database(cluster, standby):
             for commands in ([], [("MULTI",), ("MGET", *COUNTERS)]):
                 with standby.connect() as client, contextlib.suppress(EOFError, OSError):
                     client.pipeline([*commands, [*name.split("|"), *arguments], *([("EXEC",)] if commands else [])])
+    with standby.connect() as client:
+        assert client.pipeline([("WATCH", *COUNTERS), ("MULTI",), ("MGET", *COUNTERS), ("EXEC",)])[-1] == [
+            [None] * len(COUNTERS)
+        ]
     # A write of its own would have taken a version, and the standby would then stop.
     world.call("MSET", *(word for number in range(100) for word in (number, number)))
     world.call("ACL", "SETUSER", "later")
@@ -146,3 +150,19 @@ def test_a_primary_that_is_not_upgraded_needs_force(start_cluster, tmp_path):
         promote(standby, "--force")
         assert standby.call("GET", "key") == b"value"
     wait_for_finding(node, "fenced")
+
+
+def test_a_demoted_cluster_refuses_every_kind_of_write_across_shards(cluster):
+    spread(cluster, 0, 2)
+    node, pairs = cluster.follower(), [word for key in COUNTERS for word in (key, "old")]
+    assert node.call("MSET", *pairs) == b"OK" and site_tool(node, "demote").returncode == 0
+    script = "for _, key in ipairs(KEYS) do redis.call('SET', key, 'new') end"
+    writes = [
+        ("MSET", *(word for key in COUNTERS for word in (key, "new"))),
+        ("DEL", *COUNTERS),
+        ("ACL", "SETUSER", "app"),
+    ]
+    writes += [("EVAL", script, len(COUNTERS), *COUNTERS), *(("RENAME", COUNTERS[0], key) for key in COUNTERS[1:])]
+    for write in writes:
+        assert "READONLY" in str(node.call(*write)), write
+    assert node.call("MGET", *COUNTERS) == [b"old"] * len(COUNTERS)

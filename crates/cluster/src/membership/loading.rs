@@ -8,7 +8,7 @@
 use config::exit::Exit;
 use config::{Settings, shell_word};
 use datadir::backup::error::Error;
-use datadir::backup::standby::load::{Base, install, load_latest};
+use datadir::backup::standby::load::{Base, install, load_latest, open_unless_empty};
 use datadir::backup::standby::state::State;
 use datadir::backup::storage::Storage;
 use datadir::data_dir;
@@ -48,6 +48,17 @@ pub(super) fn prepare(settings: &Settings) -> Result<(), Exit> {
         _ => Ok(()),
     });
     checked.map_err(|error| failed(&error))
+}
+
+/// Refuses a restore by a member that knows no peers. It may be the wiped first node of a cluster that still runs.
+pub(super) fn ensure_nothing_to_restore(settings: &Settings) -> Result<(), Exit> {
+    let Some(place) = settings.restore_from() else { return Ok(()) };
+    match open_unless_empty(&place, settings).map_err(|error| failed(&error))? {
+        None => Ok(()),
+        Some(_) => Err(failed(&Error::Refused(
+            "`restore-from`: this node cannot tell whether its cluster still runs. Name all nodes in `cluster-peers`, or run `larder restore`".to_owned(),
+        ))),
+    }
 }
 
 /// Loads the empty data directory. A member gets `address`. Returns false if there is nothing to restore.

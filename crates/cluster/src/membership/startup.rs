@@ -248,6 +248,7 @@ impl Startup<'_> {
                 self.load(&Address { host, ..self.own.clone() }, has_secret)
             }
             Outcome::Alone if may_load && !has_data && self.seeds.is_empty() => {
+                loading::ensure_nothing_to_restore(self.settings)?;
                 self.load(&self.own.clone(), has_secret)
             }
             Outcome::Form(plan) => {

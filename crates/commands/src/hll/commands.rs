@@ -265,7 +265,10 @@ fn count_one(call: &mut Call<'_>) -> Result<u64, Error> {
         None => Ok((hll::estimate(bytes)?, false)),
     })?;
     let Some((count, is_known)) = count else { return Ok(0) };
-    if !is_known {
+    // Only the leader of a primary site may store the count.
+    let is_closed =
+        call.tx.partition(call.tx.keyspace().partition_of(key)).is_some_and(|partition| partition.is_closed);
+    if !is_known && !is_closed && call.host.site_role().refusal().is_none() {
         let (at, bytes) = hll::cardinality_patch(count);
         call.tx.patch_string(key, at, &bytes)?;
     }

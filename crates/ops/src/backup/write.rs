@@ -30,6 +30,7 @@ use datadir::backup::{DRAFT, LOCK_PATH, node_of, shards};
 use datadir::files::segment_number;
 use datadir::files::{copy_prefix, has_bytes, link_snapshot};
 use datadir::layout::dir_of;
+use engine::role::SiteRole;
 use env::{DirLock, Disk, LockError, Pace, RealDisk};
 use journal::{Position, SegmentId};
 use node::cluster::files::CopiedFile;
@@ -118,7 +119,20 @@ pub fn write(server: &Server, target: &Path, is_kept: bool) -> Result<Written, S
     }
     let storage = ensure_loaded(server).and_then(|()| Storage::open(target, &server.settings));
     let purpose = if is_kept { Purpose::Kept } else { Purpose::Unscheduled };
-    storage.and_then(|storage| write_to(server, &storage, purpose)).map_err(|error| error.to_string())
+    let write = |storage: Storage| {
+        // It would be the newest backup there, so a restore or a new standby would choose this history.
+        if server.process.site.role() == SiteRole::Fenced
+            && !Backup::all(&storage)?
+                .iter()
+                .all(|backup| backup.head.is_some_and(|head| head.stream == history::stream_of(server)))
+        {
+            return Err(Error::Refused(
+                "a standby was promoted; write this server's backup into another place".to_owned(),
+            ));
+        }
+        write_to(server, &storage, purpose)
+    };
+    storage.and_then(write).map_err(|error| error.to_string())
 }
 
 /// Refuses a backup of a standby, and of a replica that has only a part of its primary's keys.

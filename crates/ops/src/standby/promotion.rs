@@ -8,6 +8,7 @@
 //! Invariant: before "promoting" is stored, a crash leaves a standby. After it, the next start completes the promotion.
 
 use super::follower::{Follower, make_durable};
+use super::survey::Stuck;
 use base::TimeMs;
 use datadir::backup::error::Error;
 use datadir::backup::log::{Backup, fences};
@@ -67,18 +68,21 @@ impl Follower {
         };
         if self.state.phase == Phase::Following {
             // The fence cannot be taken back, so the likely refusals come before it.
-            let caught_up = self.catch_up().and_then(|()| self.ensure_newest_chains());
+            let caught_up = self.catch_up().and_then(|stuck| self.ensure_newest_chains(&stuck));
             let has_caught_up = caught_up.is_ok();
             require("the standby may lack archived writes", caught_up)?;
             if has_caught_up && !self.feeds[0].features.has(Features::FENCES) {
                 let why = "it runs an earlier release, or `larder cluster upgrade` was not run".to_owned();
                 require("the primary ignores the fence", Err(Error::Refused(why)))?;
             }
+            if has_caught_up {
+                require("the primary is not fenced", self.ensure_same_history())?;
+            }
             let fenced = self.write_fence();
             let is_fenced = fenced.is_ok();
             require("the primary is not fenced", fenced)?;
             if is_fenced && has_caught_up {
-                require("the standby may lack archived writes", self.catch_up())?;
+                require("the standby may lack archived writes", self.catch_up().map(drop))?;
             }
             let time_ms = self.applied_ms.filter(|applied_ms| self.state.time_ms <= *applied_ms);
             let time_ms = time_ms.ok_or_else(|| {
@@ -100,18 +104,24 @@ impl Follower {
         Ok(Promoted { time_ms: self.state.time_ms, left_count, warnings })
     }
 
-    /// Applies all that is archived.
-    fn catch_up(&mut self) -> Result<(), Error> {
+    /// Applies all that is archived. Returns the new shards that have no archive.
+    fn catch_up(&mut self) -> Result<Vec<Stuck>, Error> {
         loop {
             let round = self.round();
             if round.error.is_some() || !round.is_behind {
-                return round.error.map_or(Ok(()), Err);
+                return round.error.map_or(Ok(round.stuck), Err);
             }
         }
     }
 
-    fn ensure_newest_chains(&self) -> Result<(), Error> {
-        if self.superseded(&Backup::all(&self.storage)?)?.is_empty() {
+    fn ensure_same_history(&self) -> Result<(), Error> {
+        let later = self.later_history(&Backup::all(&self.storage)?);
+        later.map_or(Ok(()), |history| Err(Error::Refused(format!("it has begun the history {history:032x}"))))
+    }
+
+    fn ensure_newest_chains(&self, stuck: &[Stuck]) -> Result<(), Error> {
+        let is_passed = !stuck.is_empty() && self.newer_base(stuck)?.is_some();
+        if !is_passed && self.superseded(&Backup::all(&self.storage)?)?.is_empty() {
             return Ok(());
         }
         Err(Error::Refused("the archive continues from a newer backup, which the standby has yet to load".to_owned()))

@@ -84,15 +84,19 @@ impl Follower {
             self.server.process.restart();
             return Ok(Some(StandbyProblem::Interrupted("it restarts with a newer backup".to_owned())));
         }
-        let newest = backups.last().filter(|newest| self.applied_ms < Some(newest.taken * 1000));
-        match newest.and_then(|newest| newest.head).filter(|head| head.stream != self.state.history) {
-            Some(head) => stopped(&format!(
-                "the primary has begun the history {:032x}, which may be empty. Promote this standby to keep its data, or start \
-                 it empty to follow that history",
-                head.stream
+        match self.later_history(&backups) {
+            Some(history) => stopped(&format!(
+                "the primary has begun the history {history:032x}, which may be empty. Promote this standby with --force to keep its data, or start \
+                 it empty to follow that history"
             )),
             None => Ok(None),
         }
+    }
+
+    /// Another history, if that has the newest backup and the standby has not come that far.
+    pub(super) fn later_history(&self, backups: &[Backup]) -> Option<u128> {
+        let newest = backups.last().filter(|newest| self.applied_ms < Some(newest.taken * 1000))?;
+        newest.head.map(|head| head.stream).filter(|stream| *stream != self.state.history)
     }
 
     /// The shards for which the primary has begun a later chain.
@@ -110,7 +114,7 @@ impl Follower {
         Ok(stuck)
     }
 
-    fn newer_base(&self, stuck: &[Stuck]) -> Result<Option<Base>, Error> {
+    pub(super) fn newer_base(&self, stuck: &[Stuck]) -> Result<Option<Base>, Error> {
         match Base::find(&self.storage, Some(self.state.history), &self.data_dir) {
             Ok(base) => Ok(stuck.iter().any(|stuck| stuck.is_passed_by(&base.state.places)).then_some(base)),
             Err(Error::Refused(_)) => Ok(None),

@@ -177,6 +177,11 @@ impl Server {
 
     /// The changes that `edit` makes to `rows`.
     pub fn changes_of(&self, edit: &Edit, rows: &Rows) -> Result<Changes, CatalogError> {
+        let role = self.process.site.role();
+        // The new primary would not have the change.
+        if role.refusal().is_some() && !matches!(edit, Edit::Saved(_) | Edit::Configure { .. }) {
+            return Err(CatalogError::NotPrimary(role));
+        }
         let now = self.time();
         edit.changes(table(), rows, self.origin(&self.process.catalog().state.lock()), now)
             .map_err(CatalogError::Invalid)
@@ -324,7 +329,7 @@ impl Server {
         edit: impl FnOnce(&Rows) -> Result<Changes, CatalogError>,
     ) -> Result<(Arc<Rows>, Changes), CatalogError> {
         if self.node.keyspace.is_standby() {
-            return Err(CatalogError::Standby);
+            return Err(CatalogError::NotPrimary(engine::role::SiteRole::Standby));
         }
         let stored = self.stored_rows(tx.catalog_partition())?;
         let mut rows = if stored.is_empty() { self.own_rows() } else { stored.clone() };
@@ -429,7 +434,9 @@ impl Server {
             let ids = [CATALOG_PARTITION];
             let begun = Tx::begin_command(&node.keyspace, &node.journal, &ids, || Needs::Leader, begin, &mut spare);
             let mut tx = begun.map_err(|barred| match barred {
-                BeginError::NotLeader if node.keyspace.is_standby() => CatalogError::Standby,
+                BeginError::NotLeader if node.keyspace.is_standby() => {
+                    CatalogError::NotPrimary(engine::role::SiteRole::Standby)
+                }
                 BeginError::NotLeader => CatalogError::NotLeader,
                 BeginError::Busy => CatalogError::Busy,
             })?;

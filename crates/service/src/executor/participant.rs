@@ -277,12 +277,6 @@ impl Executor {
             (None, _) => Work { commands, ..Work::default() },
         };
         let (mut commands, changes) = (parse(work.commands)?, Changes::decode(work.changes, self.session.db)?);
-        // The changes of a script arrive without a command that could be refused. A standby cannot even store an intent.
-        let is_write = !changes.effects.is_empty() || server.node.keyspace.is_standby();
-        let refusal = server.process.site.role().refusal().filter(|_| is_write);
-        if let Some(refusal) = refusal.filter(|_| matches!(request.kind, Kind::Prepare | Kind::Run)) {
-            return Err(Error::at(Limit::Site, refusal).into());
-        }
         if self.may_have_to_wait() && intent.is_none() {
             let first = commands.commands().max_by_key(|(resolved, _)| resolved.spec.flags.is_held());
             if let Some((resolved, args)) = first {
@@ -653,7 +647,7 @@ impl<'t> Task<'t> {
         let imports = call.session.imports && call.tx.keeps_expired() && self.work.changes.is_empty();
         let sees_expired = imports || call.session.is_primary;
         // A restore ends before the first batch that is too late. This one keeps the work behind the steps that led to it.
-        if is_recorded && (time < self.step.time || sees_expired) {
+        if is_recorded && (time < self.step.time || sees_expired) && !call.tx.keyspace().is_standby() {
             call.tx.set_catalog_row(MARK_ROW, Some(b"0"));
             call.tx.commit_in_place(&mut Vec::new());
         }
@@ -665,6 +659,15 @@ impl<'t> Task<'t> {
 
     /// Checks everything that could keep the work from being done.
     fn check(&self, call: &mut engine::Call<'_>) -> Result<(), Stop> {
+        // Once the work is prepared, the role of the site no longer matters. A standby cannot even store an intent or a decision.
+        let request = &self.step.request;
+        let is_recorded = request.kind == Kind::Prepare || !request.shards.is_empty() || self.kept.is_some();
+        let is_refused = self.commands.flags().has(Flags::WRITE)
+            || !self.changes.effects.is_empty()
+            || is_recorded && call.tx.keyspace().is_standby();
+        if let Some(refusal) = call.host.site_role().refusal().filter(|_| is_refused) {
+            return Err(Error::at(Limit::Site, refusal).into());
+        }
         check_commands(call, self.commands)?;
         if self.watched.is_some_and(|watched| exec::has_changed(watched, &mut call.tx)) {
             return Err(Stop::Changed);

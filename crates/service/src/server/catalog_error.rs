@@ -14,8 +14,8 @@ pub enum CatalogError {
     NotLeader,
     /// No leader was reached in time. Nothing was changed.
     NoLeader,
-    /// A standby takes its catalog from its primary.
-    Standby,
+    /// The site has this role, in which clients change nothing.
+    NotPrimary(engine::role::SiteRole),
     /// A script has locked the partition of the catalog.
     Busy,
     /// The stored rows cannot be read.
@@ -46,7 +46,7 @@ impl fmt::Display for CatalogError {
         match self {
             CatalogError::NotLeader => f.write_str("TRYAGAIN the leader is changing"),
             CatalogError::NoLeader => f.write_str(NO_LEADER),
-            CatalogError::Standby => f.write_str(engine::role::SiteRole::Standby.refusal().unwrap_or_default()),
+            CatalogError::NotPrimary(role) => f.write_str(role.refusal().unwrap_or_default()),
             CatalogError::Busy => f.write_str("BUSY A script is running. Try again."),
             CatalogError::Unreadable(source) => write!(f, "ERR the users cannot be read from the journal: {source}"),
             CatalogError::NoRoom(shortage) => f.write_str(shortage.reply()),

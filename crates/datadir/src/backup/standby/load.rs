@@ -114,20 +114,23 @@ impl Base {
     }
 }
 
-/// Restores the latest state in `place` beside `data_dir`. Returns false if it has no backup. [`install`] must follow.
-///
-/// # Errors
-/// The result would be incomplete, may be of the wrong history, or is of a former primary.
-pub fn load_latest(place: &Path, settings: &Settings, address: &str) -> Result<bool, Error> {
+/// Opens a place, unless it has nothing to restore. Also returns whether it has an archive.
+pub fn open_unless_empty(place: &Path, settings: &Settings) -> Result<Option<(Storage, bool)>, Error> {
     let storage = Storage::open(place, settings)?;
     // The server creates its own places. Any other one that is missing has a wrong name, or is not mounted.
     if matches!(storage, Storage::Dir(_)) && !locations(settings).contains(place) {
         fs::metadata(place).at(place)?;
     }
     let has_archive = !(Chain::list(&storage, 0)?.is_empty() && storage.list(ARCHIVES_DIR)?.is_empty());
-    if !has_archive && Backup::all(&storage)?.is_empty() {
-        return Ok(false);
-    }
+    Ok((has_archive || !Backup::all(&storage)?.is_empty()).then_some((storage, has_archive)))
+}
+
+/// Restores the latest state in `place` beside `data_dir`. Returns false if it has no backup. [`install`] must follow.
+///
+/// # Errors
+/// The result would be incomplete, may be of the wrong history, or is of a former primary.
+pub fn load_latest(place: &Path, settings: &Settings, address: &str) -> Result<bool, Error> {
+    let Some((storage, has_archive)) = open_unless_empty(place, settings)? else { return Ok(false) };
     tracing::info!(place = %place.display(), "restoring the latest state");
     let dir = fresh_loading_dir(&settings.data_dir())?;
     let mut restored = restore_into(&storage, has_archive.then_some(Until::Latest), None, &dir)?;
