@@ -340,3 +340,32 @@ def test_a_directory_does_not_change_its_role_by_a_flag(primary, standby, tmp_pa
         standby.start()
     with pytest.raises(ServerDied, match=r"(?s)status 2.*has data of its own"):
         primary.start()
+
+
+def test_a_demotion_disconnects_the_workers(start_server, tmp_path):
+    primary = start_server(*archiving(tmp_path), amqp=True)
+    consumer = pika.BlockingConnection(pika.ConnectionParameters(port=primary.amqp_port))
+    with primary.connect() as worker, primary.connect() as reader:
+        worker.send(b"BLPOP jobs 0\r\n")
+        wait_until(lambda: primary.info("clients")["blocked_clients"] == "1")
+        assert site_tool(primary, "demote").returncode == 0
+        with pytest.raises((EOFError, ConnectionError)):
+            worker.read()
+        with pytest.raises(pika.exceptions.AMQPConnectionError):
+            consumer.sleep(30)
+        assert reader.call("ROLE")[0] == b"slave"
+
+
+def test_a_standby_refuses_to_wait_for_what_it_would_not_announce(standby):
+    assert is_read_only(standby.call("XREAD", "BLOCK", 1, "STREAMS", "events", "$"))
+    assert is_read_only(standby.call("CLIENT", "TRACKING", "ON"))
+
+
+def test_a_history_that_begins_within_the_last_second_is_noticed(primary, standby):
+    catch_up(standby, primary)
+    time.sleep(1 - time.time() % 1)
+    assert primary.stop() == 0
+    shutil.rmtree(primary.dir)
+    primary.start()
+    wait_until_archived(primary)
+    assert "not fenced" in site_tool(standby, "promote").stderr

@@ -347,3 +347,28 @@ def test_what_a_former_leader_has_replayed_does_not_reach_its_next_replica(start
         wait_until(lambda: replica.call("LLEN", "list") == 3, "the replica has loaded the snapshot")
         run(first, "LINSERT list BEFORE a y")
         assert_equal(replica, first)
+
+
+@long
+def test_the_leader_learns_what_a_replica_has_told_a_follower(start_cluster):
+    cluster = start_cluster("--dump-rdb-version 14")
+    entry = cluster.follower()
+    run(entry, "HSETEX h EX 9000 FIELDS 1 f v")
+    with replica_of(entry, valkey()) as replica:
+        assert_equal(replica, entry)
+        assert [line["port"] for line in replica_lines(cluster.leader())] == [str(replica.port)]
+
+
+def test_a_library_that_would_stop_redis_is_left_out(server):
+    assert server.call(
+        "FUNCTION", "LOAD", "#!lua name=valkey\nlocal api = server or redis\napi.register_function('f', function() end)"
+    )
+    assert server.call(
+        "FUNCTION",
+        "LOAD",
+        "#!lua name=both\n-- not server.register_function\nredis.register_function('g', function() end)",
+    )
+    with replica_of(server) as replica:
+        await_replica(replica, server)
+        assert [library[1] for library in replica.call("FUNCTION", "LIST")] == [b"both"]
+        wait_for_finding(server, "replica-incomplete")

@@ -535,7 +535,7 @@ mod tests {
         let settings = defaults();
         let names =
             |patterns: &[&str]| settings.get_matching(patterns).into_iter().map(|(name, _)| name).collect::<Vec<_>>();
-        assert_eq!(names(&["*of", "REPLICAOF", "slaveof"]), ["replicaof", "slaveof", "REPLICAOF"]);
+        assert_eq!(names(&["*of", "REPLICAOF", "slaveof"]), ["replicaof", "slaveof", "standby-of", "REPLICAOF"]);
         assert!(names(&["*"]).iter().all(|name| name != "key-load-delay"));
         assert_eq!(names(&["key-load-delay", "no-such"]), ["key-load-delay"]);
     }

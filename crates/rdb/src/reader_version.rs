@@ -51,11 +51,10 @@ impl ReaderVersion {
         self.is_valkey() || self.max.is_none_or(|max| VERSION_REDIS_7_4 <= max) && at.0 as u64 <= REDIS_EXPIRE_MS_MAX
     }
 
-    /// Whether it may load a function library. Redis refuses one that uses Valkey's names, and with it a whole file.
+    /// Whether it loads a function library. Redis has no global `server`, and exits if a library in a snapshot reads that.
     pub fn loads_library(self, code: &[u8]) -> bool {
-        const VALKEY_ONLY: &[u8] = b"server.register_function";
         let may_be_valkey = self.max.is_none_or(|max| max == VERSION_REDIS_7_2) || self.is_valkey();
-        may_be_valkey || !code.windows(VALKEY_ONLY.len()).any(|window| window == VALKEY_ONLY)
+        may_be_valkey || !code.split(|byte| *byte == b'\n').skip(1).any(names_server)
     }
 
     /// Whether streams have idempotent producers.
@@ -66,5 +65,40 @@ impl ReaderVersion {
     /// Whether a pending entry can belong to no consumer.
     pub fn holds_released_entries(self) -> bool {
         Some(VERSION_REDIS_8_8) <= self.max && !self.is_valkey()
+    }
+}
+
+/// Whether a line of Lua has a variable `server`. In doubt it has, as for a local one, or in a string of several lines.
+fn names_server(line: &[u8]) -> bool {
+    let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+    let (mut quote, mut at) = (None, 0);
+    while let Some(rest @ [byte, ..]) = line.get(at..) {
+        let name_bytes = rest.iter().take_while(|byte| is_name(byte)).count();
+        let is_field = matches!(line[..at], [.., b':' | b'.']) && !line[..at].ends_with(b"..");
+        match (quote, byte) {
+            (Some(_), b'\\') => at += 1,
+            (Some(open), _) => quote = quote.filter(|_| open != byte),
+            (None, b'"' | b'\'') => quote = Some(byte),
+            (None, _) if rest.starts_with(b"--") && !rest.starts_with(b"--[") => return false,
+            (None, _) if &rest[..name_bytes] == b"server" && !is_field => return true,
+            (None, _) => {}
+        }
+        at += name_bytes.max(1);
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_variable_names_the_server() {
+        for line in ["server.log(1)", "local api=server or redis", "x = 'a\\'' .. server.x", "--[[a]] f(server)"] {
+            assert!(names_server(line.as_bytes()), "{line}");
+        }
+        for line in ["-- server.call", "f('server', \"a server\")", "config.server = my_server + servers"] {
+            assert!(!names_server(line.as_bytes()), "{line}");
+        }
     }
 }

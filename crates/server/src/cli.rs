@@ -606,10 +606,13 @@ mod tests {
         let until = run_cli("larder restore /b --until 1970-01-01T00:01:00Z", &[], ALL).1;
         assert!(until.ends_with("until: Some(Millisecond(60999)), history: None }\n"), "{until}");
         for (line, part) in [
-            ("larder export a.rdb", "is_offline: false, is_json: false, version_max: None"),
+            (
+                "larder export a.rdb",
+                "is_offline: false, is_json: false, contents: Contents { version: ReaderVersion { max: None",
+            ),
             (
                 "larder export a.rdb --data-dir /d --rdb-version 10",
-                "is_offline: true, is_json: false, version_max: Some(10)",
+                "is_offline: true, is_json: false, contents: Contents { version: ReaderVersion { max: Some(10)",
             ),
             ("larder export - --format json --port 1", "is_offline: false, is_json: true"),
         ] {

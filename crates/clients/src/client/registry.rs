@@ -447,6 +447,16 @@ impl ClientRegistry {
         }
     }
 
+    /// Closes the connections that are blocked, or that `selects` names. They get the replies that they are owed.
+    pub fn close_blocked_and(&self, selects: impl Fn(&Client) -> bool) {
+        let connected = self.connected.lock();
+        connected
+            .clients
+            .values()
+            .filter(|client| client.is(Waiting::Blocked) || selects(client))
+            .for_each(|client| client.drain());
+    }
+
     /// Closes the connections that have subscriptions, once they have got their messages.
     pub fn close_subscribers(&self) {
         let connected = self.connected.lock();

@@ -214,6 +214,16 @@ fn role(call: &mut Call<'_>) -> Result<Flow, Error> {
         call.reply.integer(link.offset);
         return Ok(Flow::Done);
     }
+    // Sentinel clients check this before they write.
+    if call.host.site_role().refusal().is_some() {
+        call.reply.array(5);
+        call.reply.bulk(b"slave");
+        call.reply.bulk(b"");
+        call.reply.integer(0);
+        call.reply.bulk(b"none");
+        call.reply.integer(0);
+        return Ok(Flow::Done);
+    }
     let Some(view) = crate::server::cluster::known(call) else {
         call.reply.array(3);
         call.reply.bulk(b"master");

@@ -74,6 +74,9 @@ fn replconf(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
     }
     call.session.replica = replica;
+    if replica.is_some() && call.may_wait {
+        return Ok(Flow::Await(Await::OnLeader));
+    }
     call.reply.ok();
     Ok(Flow::Done)
 }

@@ -81,6 +81,8 @@ pub enum Await {
     Migration(Box<Migration>),
     /// An RDB file with all keys has been sent (SYNC). Then the connection closes.
     Snapshot,
+    /// The leader serves the connection itself, so that it keeps what the client has said (REPLCONF): +OK.
+    OnLeader,
     /// A replica gets all committed changes (PSYNC), until the connection closes.
     Replica(Box<crate::views::role::ReplicaRequest>),
     /// The node that has a connection has ended its wait (CLIENT UNBLOCK): the reply is 1 if it was waiting, and otherwise 0.
@@ -129,6 +131,13 @@ pub enum Await {
         /// Write a checkpoint first.
         checkpoint: bool,
     },
+}
+
+impl Await {
+    /// Whether a follower must forward the whole connection, instead of the command.
+    pub fn needs_connection(&self) -> bool {
+        matches!(self, Await::Snapshot | Await::OnLeader | Await::Replica(_))
+    }
 }
 
 /// The context of one command execution: its arguments, its transaction, its session and its reply.

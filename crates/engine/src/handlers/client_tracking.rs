@@ -115,6 +115,9 @@ fn check_prefixes(call: &Call<'_>, prefixes: &[&[u8]]) -> Result<(), Error> {
 pub(crate) fn tracking(call: &mut Call<'_>) -> Result<Flow, Error> {
     let options = parse(call)?;
     if call.is_word(2, "ON") {
+        if call.tx.keyspace().is_standby() {
+            return Err(Error::text("READONLY a standby sends no invalidations"));
+        }
         check(call, &options)?;
         start(call, &options);
     } else if call.is_word(2, "OFF") {

@@ -352,7 +352,11 @@ fn hello_reply(call: &mut Call<'_>) {
     });
     reply.bulk(b"id");
     reply.integer(call.session.id as i64);
-    let role = if call.host.replication_link().is_some() { "replica" } else { "master" };
+    let role = if call.host.replication_link().is_some() || call.host.site_role().refusal().is_some() {
+        "replica"
+    } else {
+        "master"
+    };
     for (name, value) in [("mode", "standalone"), ("role", role)] {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());

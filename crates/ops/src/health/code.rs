@@ -76,7 +76,7 @@ codes! {
     ReplicationFailed, "replication-failed", Critical,
         "The keys are stale, so do not promote this server. Remove the cause, then run `REPLICAOF host port REPLACE`.";
     StandbyStopped, "standby-stopped", Critical,
-        "The standby serves stale data, and lacks later writes if it is promoted. Remove the cause, or write a backup on the primary.";
+        "The standby serves stale data, and lacks later writes if it is promoted. If the archive is damaged, write a backup on the primary.";
     Fenced, "fenced", Critical,
         "Send the clients to the promoted standby. Export what you need of the last writes, then start this site empty, as a standby.";
     RequestsFailing, "requests-failing", Critical,

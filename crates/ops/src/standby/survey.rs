@@ -23,6 +23,9 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
 /// After a slow one, the pause is this many times as long as it took.
 const PAUSE_FACTOR: u32 = 10;
 
+/// A history can seem to reach this far beyond the start of its successor: times are rounded to seconds, and clocks differ.
+const HISTORY_OVERLAP_MS: i64 = 2000 + node::clock::TOLERANCE_MS as i64;
+
 /// A shard whose archive does not continue.
 #[derive(Clone, Copy)]
 pub(super) struct Stuck {
@@ -95,7 +98,8 @@ impl Follower {
 
     /// Another history, if that has the newest backup and the standby has not come that far.
     pub(super) fn later_history(&self, backups: &[Backup]) -> Option<u128> {
-        let newest = backups.last().filter(|newest| self.applied_ms < Some(newest.taken * 1000))?;
+        let newest =
+            backups.last().filter(|newest| self.applied_ms < Some(newest.taken * 1000 + HISTORY_OVERLAP_MS))?;
         newest.head.map(|head| head.stream).filter(|stream| *stream != self.state.history)
     }
 

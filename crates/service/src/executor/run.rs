@@ -250,7 +250,7 @@ impl Executor {
             Flow::Await(Await::AtLevel(level)) => return self.execute_at(level, args.skip(2), moment, transport).await,
             Flow::Await(what) => {
                 let waiter = if let Await::Keys(waiter) = &what { Some(Arc::clone(waiter)) } else { None };
-                let (waited, is_snapshot) = (waiter.is_some(), matches!(what, Await::Snapshot | Await::Replica(_)));
+                let (waited, needs_connection) = (waiter.is_some(), what.needs_connection());
                 let begun_ns = env::monotonic_ns();
                 let end = match (Box::pin(self.perform_await(what, transport)).await, waiter, resolved) {
                     (Err(End::NotLeader), Some(waiter), _)
@@ -266,7 +266,7 @@ impl Executor {
                     }
                     (Err(End::NotLeader), None, Ok(resolved))
                         if self.follows_leader()
-                            && !is_snapshot
+                            && !needs_connection
                             && (!removes_member(resolved.spec) || self.has_local_state()) =>
                     {
                         Box::pin(self.dispatcher(transport).run_on_leader(resolved, &args, moment, begun_ns)).await?;

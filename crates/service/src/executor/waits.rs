@@ -473,6 +473,12 @@ impl Executor {
                     Reply::new(&mut self.out, self.session.protocol).integer(count);
                 }
             }
+            // The records of its primary wake nobody.
+            Await::Keys(_) if server.process.site.is_standby() => {
+                self.reply_error("READONLY a command cannot block on a standby");
+            }
+            Await::OnLeader if self.is_resident() && server.must_forward() => return Err(End::NotLeader),
+            Await::OnLeader => Reply::new(&mut self.out, self.session.protocol).ok(),
             Await::Keys(ref waiter) => self.wait_for_keys(waiter, (epoch, begun_ns), transport).await?,
             Await::Checkpoint => {
                 let nodes = server.shards().local_nodes(&server.node);

@@ -7,6 +7,7 @@
 //! Invariant: unless the site is the primary, all its keyspaces are read-only. Only then do commands look at the role.
 
 use super::Server;
+use config::SettingId;
 use engine::acl::catalog::Rows;
 use engine::role::SiteRole;
 use parking_lot::Mutex;
@@ -81,8 +82,18 @@ impl Server {
         if is_changed {
             self.main().follow_site_role();
             self.shards().other_servers().iter().for_each(|replica| replica.follow_site_role());
+            if new != SiteRole::Primary {
+                self.main().close_consumers();
+            }
         }
         is_changed
+    }
+
+    /// Disconnects the clients that wait for work, so that they look for the new primary. No write will wake them here.
+    fn close_consumers(&self) {
+        let ports = ["amqp-port", "amqp-tls-port", "gearman-port"]
+            .map(|name| format!(":{}", self.settings.text(SettingId::of(name))));
+        self.clients.close_blocked_and(|client| ports.iter().any(|port| client.local_address().ends_with(port)));
     }
 
     /// Makes this replica's keyspace read-only, or writable.

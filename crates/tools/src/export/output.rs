@@ -59,7 +59,12 @@ impl Output {
         // Redis runs each library while it loads the file, and refuses the whole file if one fails.
         let is_for_redis = matches!(contents.version.max, Some(10 | 12..=79));
         codes.retain(|code| {
-            let needs_valkey = memmem::find(code, b"server.register_function").is_some();
+            // The snapshot of a replica must omit the same libraries as its stream.
+            let needs_valkey = if contents.has_expired {
+                !contents.version.loads_library(code)
+            } else {
+                memmem::find(code, b"server.register_function").is_some()
+            };
             if needs_valkey {
                 let loss = if is_for_redis { Loss::Whole } else { Loss::Note };
                 let reason = "libraries that call server.register_function, which only Valkey loads";

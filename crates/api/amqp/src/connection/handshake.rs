@@ -183,9 +183,11 @@ impl AmqpConnection {
         let broker = Arc::clone(&self.broker);
         let site_role = broker.server.process.site.role();
         if site_role.refusal().is_some() {
-            return Err(
-                Refusal::connection_forced(format!("this site is not the primary, but {}", site_role.name())).into()
-            );
+            return Err(Refusal::connection_forced(format!(
+                "this site is not the primary; its role is `{}`",
+                site_role.name()
+            ))
+            .into());
         }
         self.epoch = broker.server.leader_epoch();
         let is_loaded = !broker.server.must_forward() && broker.load().await;

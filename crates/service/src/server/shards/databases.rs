@@ -77,7 +77,7 @@ impl Server {
     /// Why a database accepts no AMQP or gearman clients: it is spread, or is about to be.
     pub fn broker_refusal(&self, db: DbId) -> Option<String> {
         if self.process.site.role().refusal().is_some() {
-            return Some(format!("this site is not the primary, but {}", self.process.site.role().name()));
+            return Some(format!("this site is not the primary; its role is `{}`", self.process.site.role().name()));
         }
         let map = self.shards().map();
         (map.kinds().is_spread(db) || matches!(map.goals.get(&db), Some(Goal::Spread(_)))).then(|| spread_refusal(db))
