@@ -104,7 +104,8 @@ def measure_long_archive(seconds: int) -> None:
                 (chain / f"{start:016x}.log").touch()
             for server in (primary, standby):
                 server.restart()
-            assert primary.call("SET", "key", count) == b"OK"
+            # Each start lists the chain once.
+            write(primary, "-c 1 --rps 10 -n 40")
             catch_up(standby, primary)
             before = [server.cpu_seconds() for server in (primary, standby)]
             write(primary, f"-c 1 --rps 10 -n {10 * seconds}")

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 from tests.harness import Background, Connection, Refused, Server, run_larder, wait_until
 
@@ -27,7 +27,7 @@ def archiving(place: Path | str) -> list[object]:
     return [OFTEN, "--archive-format log --archive", place]
 
 
-def new_standby(place: Path | str, *flags: object, of_cluster: bool = False, **options: object) -> Server:
+def new_standby(place: Path | str, *flags: object, of_cluster: bool = False, **options: Any) -> Server:
     """Returns a standby that is not started."""
     ports = ["cluster"] if of_cluster else []
     return Server(OFTEN, "--standby-of", place, *flags, http=True, admin=True, ports=ports, **options)
@@ -84,7 +84,7 @@ class Orders:
     """
 
     def __init__(self, server: Server | Callable[[], Server], db: int = 0) -> None:
-        self._connect = server.connect if isinstance(server, Server) else lambda: server().connect()
+        self._connect: Callable[[], Connection] = server.connect if isinstance(server, Server) else lambda: server().connect()
         self.db, self._is_over = db, threading.Event()
         # For each committed order, a time after its reply. It is infinite if there was none.
         self.times_ms: list[float] = []
@@ -101,7 +101,7 @@ class Orders:
         self._thread.result()
 
     def commit(self, client: Connection, number: int) -> object:
-        order = [("SET", f"order:{number}", number), ("ADDJOB", "mail", number, 0)]
+        order: list[tuple[str | int | bytes, ...]] = [("SET", f"order:{number}", number), ("ADDJOB", "mail", number, 0)]
         order += [("BLOB", "PUT", "orders", number, body_of(number)), *(("INCR", key) for key in COUNTERS)]
         return client.pipeline([("SELECT", self.db), ("MULTI",), *order, ("EXEC",)])[-1]
 
