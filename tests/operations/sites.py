@@ -84,7 +84,9 @@ class Orders:
     """
 
     def __init__(self, server: Server | Callable[[], Server], db: int = 0) -> None:
-        self._connect: Callable[[], Connection] = server.connect if isinstance(server, Server) else lambda: server().connect()
+        self._connect: Callable[[], Connection] = (
+            server.connect if isinstance(server, Server) else lambda: server().connect()
+        )
         self.db, self._is_over = db, threading.Event()
         # For each committed order, a time after its reply. It is infinite if there was none.
         self.times_ms: list[float] = []

@@ -347,7 +347,7 @@ def test_a_demotion_disconnects_the_workers(start_server, tmp_path):
     consumer = pika.BlockingConnection(pika.ConnectionParameters(port=primary.amqp_port))
     with primary.connect() as worker, primary.connect() as reader:
         worker.send(b"BLPOP jobs 0\r\n")
-        wait_until(lambda: primary.info("clients")["blocked_clients"] == "1")
+        wait_until(lambda: b"cmd=blpop" in primary.call("CLIENT", "LIST"))
         assert site_tool(primary, "demote").returncode == 0
         with pytest.raises((EOFError, ConnectionError)):
             worker.read()

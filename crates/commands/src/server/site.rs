@@ -10,6 +10,7 @@ use engine::spec::{Arity, Flags, ROW, Spec};
 const CHANGE: Spec = Spec {
     arity: Arity::AtLeast(1),
     flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::DANGEROUS).and(Flags::NO_MULTI).and(Flags::STALE),
+    since: "larder 0.5",
     complexity: "O(N) where N is the size of the writes that are not archived or applied yet",
     ..ROW
 };

@@ -392,7 +392,10 @@ fn apply_setting_with(
 /// # Errors
 /// A sentence that says why the stored state cannot be read.
 pub fn restore(server: &Server) -> Result<(), String> {
-    ReplicaOf::of(server).refresh(&server.node)
+    let replica = ReplicaOf::of(server);
+    // The expiry timer runs already, so the role must not be published without the setting.
+    replica.state.lock().imports = server.settings.import_mode() != 0;
+    replica.refresh(&server.node)
 }
 
 /// Starts the thread, which runs until [`stop`].

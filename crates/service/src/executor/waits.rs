@@ -477,7 +477,10 @@ impl Executor {
             Await::Keys(_) if server.process.site.is_standby() => {
                 self.reply_error("READONLY a command cannot block on a standby");
             }
-            Await::OnLeader if self.is_resident() && server.must_forward() => return Err(End::NotLeader),
+            // A connection with state would return after one command. No replica has any.
+            Await::OnLeader if self.is_resident() && server.must_forward() && !self.has_local_state() => {
+                return Err(End::NotLeader);
+            }
             Await::OnLeader => Reply::new(&mut self.out, self.session.protocol).ok(),
             Await::Keys(ref waiter) => self.wait_for_keys(waiter, (epoch, begun_ns), transport).await?,
             Await::Checkpoint => {
