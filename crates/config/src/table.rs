@@ -22,6 +22,7 @@ mod pages;
 mod redis;
 mod replica;
 mod s3;
+mod site;
 
 const INT_MAX: i64 = i32::MAX as i64;
 const PORT_MAX: i64 = u16::MAX as i64;
@@ -465,25 +466,9 @@ const NODE_SETTINGS: &[Setting] = &[
         summary: "Backup directory or `s3://BUCKET/PREFIX` in which the journal and blob files are archived, for point-in-time recovery with `larder restore --until`; empty disables archiving",
         ..BACKUP
     },
-    Setting {
-        name: "archive-format",
-        kind: Kind::Choice(crate::choices::ARCHIVE_FORMATS),
-        default: "segments",
-        summary: "What a single node archives into a directory: `segments` are linked if possible, and a `log` can be followed by a standby. Clusters and buckets always have a log",
-        ..BACKUP
-    },
-    Setting {
-        name: "standby-of",
-        kind: Kind::Location,
-        summary: "Directory or `s3://BUCKET/PREFIX` with the archive of a primary. An empty server loads the newest backup from there, applies the archive and serves reads, until `larder promote`",
-        ..BACKUP
-    },
-    Setting {
-        name: "restore-from",
-        kind: Kind::Location,
-        summary: "Directory or `s3://BUCKET/PREFIX` from which the latest state is restored if the server, or its whole cluster, starts empty",
-        ..BACKUP
-    },
+    site::ARCHIVE_FORMAT,
+    site::STANDBY_OF,
+    site::RESTORE_FROM,
     Setting {
         name: "archive-interval",
         kind: Kind::Integer { min: 1, max: 86_400 },
