@@ -29,6 +29,8 @@ from tests.replica.redis_replicas import (
 )
 
 long = pytest.mark.long
+# Only the long suite has the peers.
+READERS = [PROGRAMS[0], *(pytest.param(*peer.values, id=peer.id, marks=[*peer.marks, long]) for peer in PROGRAMS[1:])]
 
 
 def run(server, text):
@@ -46,7 +48,7 @@ def replica(server):
         yield replica
 
 
-@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("program", READERS)
 def test_random_writes_during_and_after_the_full_sync(server, program):
     with contextlib.ExitStack() as stack:
         with RandomWrites(server, SEED) as writes:
@@ -258,7 +260,7 @@ def test_the_link_needs_permission_to_read_everything(server):
         await_replica(replica, server)
 
 
-@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("program", READERS)
 def test_payloads_and_snapshots_suit_their_reader(server, program, tmp_path):
     run(server, "HSET h f v g w; HEXPIRE h 9000 FIELDS 1 f; XADD x IDMP p m * f v")
     with Primary(program=program) as reader:
@@ -317,7 +319,7 @@ def test_the_round_trip_of_the_manual(server: Server):
         ]
 
 
-@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("program", READERS)
 def test_default_settings_lose_no_transaction(server, program):
     with Primary("--replicaof", server.host, server.port, program=program) as replica:
         replica.start()
