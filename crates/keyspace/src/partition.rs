@@ -18,7 +18,7 @@
 //! | `waiting`, `watching` | blocked commands, and watched keys |
 //! | `release` | how the holder of the lock frees memory |
 //! | `transfer` | how a key gets the pages of another one |
-//! | `notes` | what a tracer must know beside the effects |
+//! | `facts` | what a tracer must know beside the effects |
 //! | `repair` | how damaged values and pages are replaced |
 //! | `undo`, `inverse` | how the changes of a transaction are undone |
 //!
@@ -34,6 +34,7 @@ mod bloom_filter;
 mod collection;
 mod conversion;
 mod expiry;
+mod facts;
 mod hash;
 mod inverse;
 mod job_bodies;
@@ -41,7 +42,6 @@ mod list;
 mod loads;
 mod locations;
 mod name_block;
-mod notes;
 mod queue;
 mod release;
 mod repair;
@@ -58,7 +58,7 @@ mod writebacks;
 
 pub use blobs::Blobs;
 pub use expiry::ExpiredCounts;
-pub use notes::Note;
+pub use facts::Fact;
 pub use repair::PagingStep;
 pub use resident_pages::{PageCursor, PageStep};
 pub(crate) use undo::UndoMark;
@@ -167,7 +167,7 @@ pub struct Partition {
     paged_keys: BTreeSet<(u8, Box<[u8]>)>,
     undo: UndoLog,
     /// Those of the current batch, while it is traced.
-    pub(crate) notes: Vec<Note>,
+    pub(crate) facts: Vec<Fact>,
     /// The content for the next `Effect::TransferIn`.
     pub(crate) incoming: Option<SharedBytes>,
     /// The segments that the transfers of each version need.
@@ -205,7 +205,7 @@ impl Partition {
             is_undoable: false,
             undo: UndoLog::default(),
             is_traced: false,
-            notes: Vec::new(),
+            facts: Vec::new(),
             incoming: None,
             transfer_pins: Vec::new(),
             is_partial: false,
@@ -501,7 +501,7 @@ impl Partition {
         if has_expired(entry.expires(), stamp.time) {
             let is_own = entry.version() == stamp.version;
             self.delete(db, key, stamp);
-            self.note(|| Note::Expired { db, key: key.into(), is_own });
+            self.keep_fact(|| Fact::Expired { db, key: key.into(), is_own });
             return None;
         }
         Some(place)

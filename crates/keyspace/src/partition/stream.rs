@@ -3,7 +3,7 @@
 //! A change to a group, consumer or entry that does not exist does nothing. That happens only in a replay, when the
 //! checkpoint holds an older value of a key that a later record replaces.
 
-use super::{Applied, Note, Partition, Stamp};
+use super::{Applied, Fact, Partition, Stamp};
 use crate::index::entry::{Payload, Stored};
 use base::Truncated;
 use values::effect::stream::StreamChange;
@@ -34,7 +34,7 @@ impl Partition {
             self.db_mut(db).mark(place, stamp);
         }
         if matches!(change, StreamChange::PutGroup { .. } | StreamChange::See { .. }) {
-            self.note(|| Note::Created(0 < applied.added));
+            self.keep_fact(|| Fact::Created(0 < applied.added));
         }
         Ok(applied)
     }

@@ -11,7 +11,7 @@
 //!
 //! Invariant: the string and the segments of its pages stay until a cycle of checkpoints that began later is installed.
 
-use super::{Applied, Garbage, Note, Partition, Stamp};
+use super::{Applied, Fact, Garbage, Partition, Stamp};
 use crate::index::entry::{Payload, Stored};
 use base::codec::put_bytes;
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
@@ -45,7 +45,7 @@ impl Partition {
                 stored.encode_image(&mut content);
             }
         }
-        self.note(|| Note::Transferred(kind));
+        self.keep_fact(|| Fact::Transferred(kind));
         content.shrink_to_fit();
         self.pager.headroom().take(content.len());
         let payload = Payload::Boxed { value: Box::new(Value::Bytes(SharedBytes::from(content))), image_bytes: 0 };

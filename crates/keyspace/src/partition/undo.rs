@@ -68,7 +68,7 @@ pub(crate) struct UndoMark {
     job_bodies: BodyMark,
     kept_file_count: usize,
     dropped_file_count: usize,
-    note_count: usize,
+    fact_count: usize,
 }
 
 struct Step {
@@ -241,7 +241,7 @@ impl Partition {
             job_bodies: self.job_bodies.mark(),
             kept_file_count: self.blobs.file_changes.kept.len(),
             dropped_file_count: self.blobs.file_changes.dropped.len(),
-            note_count: self.notes.len(),
+            fact_count: self.facts.len(),
         }
     }
 
@@ -463,7 +463,7 @@ impl Partition {
         self.job_bodies.roll_back(target.job_bodies);
         self.blobs.file_changes.kept.truncate(target.kept_file_count);
         self.blobs.file_changes.dropped.truncate(target.dropped_file_count);
-        self.notes.truncate(target.note_count);
+        self.facts.truncate(target.fact_count);
         if mark.is_some() { self.is_undoable = true } else { self.end_undo() }
     }
 

@@ -8,7 +8,7 @@
 
 use super::Keyspace;
 use crate::index::entry::Stored;
-use crate::partition::{Note, Partition};
+use crate::partition::{Fact, Partition};
 use crate::record::fetch::{self, Spilled};
 use base::TimeMs;
 use journal::{Journal, Position, ReadMode};
@@ -48,8 +48,8 @@ pub struct Unreadable;
 
 impl<'t> TracedBatch<'t> {
     /// What the effects do not say.
-    pub fn notes(&self) -> &'t [Note] {
-        &self.partition.notes
+    pub fn facts(&self) -> &'t [Fact] {
+        &self.partition.facts
     }
 
     /// The type and the expiry of a key that the batch has changed, unless it is gone.
@@ -88,7 +88,7 @@ impl Keyspace {
         self.tracer.get_or_init(|| Arc::clone(tracer));
         let mut partitions: Vec<_> = self.ids().map(|id| self.lock_within(id, LOCK_WAIT_MAX)).collect::<Option<_>>()?;
         for partition in &mut partitions {
-            (partition.is_traced, partition.notes) = (true, Vec::new());
+            (partition.is_traced, partition.facts) = (true, Vec::new());
         }
         Some(work())
     }

@@ -146,7 +146,7 @@ impl Tx<'_> {
         drop(batches);
         for part in self.parts.changed_mut() {
             part.guard.is_traced = wants_more;
-            part.guard.notes = Vec::new();
+            part.guard.facts = Vec::new();
         }
     }
 

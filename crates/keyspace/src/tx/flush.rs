@@ -110,7 +110,7 @@ impl Tx<'_> {
         for part in costs.into_keys() {
             let db = self.parts[part].guard.physical(self.db);
             if self.is_undoable {
-                // An abort keeps the notes from before the undo log.
+                // An abort keeps the facts from before the undo log.
                 self.begin_undo(part);
             }
             self.parts[part].guard.note_flush_except(db, |key| kept.contains(key));

@@ -1,11 +1,11 @@
 //! The commands for a change of a collection. Their size follows the change, not the collection.
 
 use super::script::Script;
-use super::translate::{Notes, Untranslatable};
+use super::translate::{Facts, Untranslatable};
 use crate::snapshot::Dialect;
 use base::TimeMs;
 use base::number::format_i64;
-use keyspace::partition::Note;
+use keyspace::partition::Fact;
 use rdb::NO_CONSUMER;
 use values::effect::sorted_set::SortedSetChange;
 use values::effect::stream::{ConsumerName, PendingEntry, StreamChange};
@@ -22,8 +22,8 @@ pub(super) struct Target<'t> {
     pub(super) placeholder: &'t [u8],
 }
 
-/// Whether the partition keeps a note for this change of a collection.
-pub(super) fn has_note(effect: &Effect<'_>) -> bool {
+/// Whether the partition keeps a fact for this change of a collection.
+pub(super) fn has_fact(effect: &Effect<'_>) -> bool {
     matches!(
         effect,
         Effect::List { change: ListChange::Insert { .. }, .. }
@@ -88,7 +88,7 @@ pub(super) fn list(
     script: &mut Script,
     Target { key, placeholder, .. }: Target<'_>,
     change: &ListChange<'_>,
-    notes: &mut Notes<'_>,
+    facts: &mut Facts<'_>,
 ) -> Result<(), Untranslatable> {
     let number = |number: u64| format_i64(number as i64);
     match change {
@@ -100,9 +100,9 @@ pub(super) fn list(
             script.add(&[b"LTRIM", key, &number(*front), &format_i64(-1 - *back as i64)]);
         }
         ListChange::Set { index, element } => script.add(&[b"LSET", key, &number(*index), element]),
-        ListChange::Insert { index, element } => match notes.take()? {
-            Note::Displaced(None) => script.add(&[b"RPUSH", key, element]),
-            Note::Displaced(Some(displaced)) => {
+        ListChange::Insert { index, element } => match facts.take()? {
+            Fact::Displaced(None) => script.add(&[b"RPUSH", key, element]),
+            Fact::Displaced(Some(displaced)) => {
                 script.add(&[b"LSET", key, &number(*index), placeholder]);
                 script.add(&[b"LINSERT", key, b"AFTER", placeholder, displaced]);
                 script.add(&[b"LSET", key, &number(*index), element]);
@@ -122,10 +122,10 @@ pub(super) fn stream(
     script: &mut Script,
     target: Target<'_>,
     change: &StreamChange<'_>,
-    notes: &mut Notes<'_>,
+    facts: &mut Facts<'_>,
 ) -> Result<(), Untranslatable> {
     let (key, version) = (target.key, target.dialect.version);
-    let mut has_created = || Ok(*notes.take()? == Note::Created(true));
+    let mut has_created = || Ok(*facts.take()? == Fact::Created(true));
     match change {
         StreamChange::Add { id, fields, .. } => {
             script.add_with(&[b"XADD", key, &id.text()], 2 * fields.count(), fields.pairs().flat_map(<[_; 2]>::from));

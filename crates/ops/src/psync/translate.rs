@@ -15,7 +15,7 @@ use crate::snapshot::Dialect;
 use base::number::format_i64;
 use base::{PartitionId, Reader, TimeMs};
 use keyspace::index::entry::Stored;
-use keyspace::partition::Note;
+use keyspace::partition::Fact;
 use keyspace::shard::tracer::{TracedBatch, TracedRecord};
 use keyspace::{Kind, LIBRARY_DB, Value};
 use smallvec::SmallVec;
@@ -38,13 +38,13 @@ impl<'t> Iterator for Effects<'t> {
     }
 }
 
-/// The notes of a batch that are not used yet.
-pub(super) struct Notes<'t>(std::slice::Iter<'t, Note>);
+/// The facts of a batch that are not used yet.
+pub(super) struct Facts<'t>(std::slice::Iter<'t, Fact>);
 
-impl<'t> Notes<'t> {
-    /// The note of the current effect, which must have one.
-    pub(super) fn take(&mut self) -> Result<&'t Note, Untranslatable> {
-        self.0.find(|note| !matches!(note, Note::Expired { .. })).ok_or(Untranslatable)
+impl<'t> Facts<'t> {
+    /// The fact of the current effect, which must have one.
+    pub(super) fn take(&mut self) -> Result<&'t Fact, Untranslatable> {
+        self.0.find(|fact| !matches!(fact, Fact::Expired { .. })).ok_or(Untranslatable)
     }
 }
 
@@ -145,14 +145,14 @@ impl<'t> Translation<'t, '_> {
                 self.script_in(db).add(&[b"FLUSHDB"]);
             }
         }
-        for (batch, note) in batches.iter().flat_map(|batch| batch.notes().iter().map(move |note| (batch, note))) {
-            match note {
-                Note::Expired { db, key, is_own: true } if *db < LIBRARY_DB => {
+        for (batch, fact) in batches.iter().flat_map(|batch| batch.facts().iter().map(move |fact| (batch, fact))) {
+            match fact {
+                Fact::Expired { db, key, is_own: true } if *db < LIBRARY_DB => {
                     self.captured.insert((*db, key), *batch);
                 }
-                Note::Expired { db, key, .. } if *db < LIBRARY_DB => self.script_in(*db).add(&[b"DEL", key]),
-                Note::Transferred(kind) => self.repeats_transfers &= self.dialect.holds(*kind),
-                Note::Expired { .. } | Note::Displaced(_) | Note::Created(_) => {}
+                Fact::Expired { db, key, .. } if *db < LIBRARY_DB => self.script_in(*db).add(&[b"DEL", key]),
+                Fact::Transferred(kind) => self.repeats_transfers &= self.dialect.holds(*kind),
+                Fact::Expired { .. } | Fact::Displaced(_) | Fact::Created(_) => {}
             }
         }
         self.repeats_transfers &= self.flushed_dbs == 0 && self.captured.is_empty();
@@ -168,21 +168,21 @@ impl<'t> Translation<'t, '_> {
 
     /// A batch that needs a transfer continues once another batch has made it, as in a replay.
     fn repeat_effects(&mut self) -> Result<(), Untranslatable> {
-        let cursor = |batch: &TracedBatch<'t>| (batch.partition.id(), effects_of(batch), Notes(batch.notes().iter()));
+        let cursor = |batch: &TracedBatch<'t>| (batch.partition.id(), effects_of(batch), Facts(batch.facts().iter()));
         let mut cursors: SmallVec<[_; 1]> = self.record.batches.iter().map(cursor).collect();
         while !cursors.is_empty() {
             let mut has_advanced = false;
-            for (partition, effects, notes) in &mut cursors {
+            for (partition, effects, facts) in &mut cursors {
                 let mut later = effects.clone();
                 while let Some((db, effect)) = later.next().filter(|(_, effect)| !self.must_wait(effect)) {
                     (*effects, has_advanced) = (later.clone(), true);
                     if let Effect::TransferOut { key: name, source_db, source } = effect {
-                        notes.take()?;
+                        facts.take()?;
                         self.transfer_out(TransferId { partition: *partition, name }, (source_db, source), &later);
                     } else if db == LIBRARY_DB {
                         self.repeat_on_libraries(&effect);
                     } else if db < LIBRARY_DB {
-                        self.repeat(db, &effect, notes)?;
+                        self.repeat(db, &effect, facts)?;
                     } else {
                         self.script.is_partial |= db == keyspace::NAMES_DB;
                     }
@@ -265,10 +265,10 @@ impl<'t> Translation<'t, '_> {
         }
     }
 
-    fn repeat(&mut self, db: u8, effect: &Effect<'t>, notes: &mut Notes<'t>) -> Result<(), Untranslatable> {
+    fn repeat(&mut self, db: u8, effect: &Effect<'t>, facts: &mut Facts<'t>) -> Result<(), Untranslatable> {
         let Some(key) = effect.key() else { return Ok(()) };
         if self.captured.contains_key(&(db, key)) {
-            return if collections::has_note(effect) { notes.take().map(drop) } else { Ok(()) };
+            return if collections::has_fact(effect) { facts.take().map(drop) } else { Ok(()) };
         }
         let (dialect, placeholder) = (self.dialect, self.placeholder);
         let script = self.script_in(db);
@@ -297,10 +297,10 @@ impl<'t> Translation<'t, '_> {
                 restore(script, target, Stored::Boxed(&value), *expires)?;
             }
             Effect::Hash { change, .. } => collections::hash(script, target, change),
-            Effect::List { change, .. } => collections::list(script, target, change, notes)?,
+            Effect::List { change, .. } => collections::list(script, target, change, facts)?,
             Effect::Set { change, .. } => collections::set(script, key, change),
             Effect::SortedSet { change, .. } => collections::sorted_set(script, key, change),
-            Effect::Stream { change, .. } => collections::stream(script, target, change, notes)?,
+            Effect::Stream { change, .. } => collections::stream(script, target, change, facts)?,
             Effect::TransferIn { expires, id, .. } => self.transfer_in((db, key), *expires, *id),
             // A document or a filter that the replica can hold is captured.
             Effect::Queue { .. } | Effect::Json { .. } | Effect::Bloom { .. } => script.is_partial = true,

@@ -1,13 +1,13 @@
 //! What the effects of a batch do not say, but a [tracer](crate::shard::tracer) needs to repeat them on another kind of server.
 //!
-//! Invariant: the notes are in the order of their effects, and a rollback removes them with these.
+//! Invariant: the facts are in the order of their effects, and a rollback removes them with these.
 
 use super::Partition;
 use values::value::Kind;
 
-/// A fact about the state before an effect.
+/// Something about the state before an effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum Fact {
     /// The key of an effect had expired, so it was deleted first. No effect says so.
     Expired {
         /// Its physical database.
@@ -26,17 +26,17 @@ pub enum Note {
 }
 
 impl Partition {
-    /// Whether a tracer will take the notes of this batch. A closed partition only replays.
+    /// Whether a tracer will take the facts of this batch. A closed partition only replays.
     #[inline]
-    pub(super) fn keeps_notes(&self) -> bool {
+    pub(super) fn keeps_facts(&self) -> bool {
         self.is_traced && !self.is_closed
     }
 
-    /// Keeps a note, if it is wanted.
+    /// Keeps a fact, if it is wanted.
     #[inline]
-    pub(super) fn note(&mut self, note: impl FnOnce() -> Note) {
-        if self.keeps_notes() {
-            self.notes.push(note());
+    pub(super) fn keep_fact(&mut self, fact: impl FnOnce() -> Fact) {
+        if self.keeps_facts() {
+            self.facts.push(fact());
         }
     }
 }
