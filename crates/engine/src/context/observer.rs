@@ -94,8 +94,18 @@ pub struct ScriptChange {
     pub user: Vec<u8>,
     /// The protocol of the client.
     pub protocol_name: &'static str,
-    /// The text of its error reply, if it has one.
-    pub error: Option<Vec<u8>>,
+    /// How it has ended.
+    pub end: ChangeEnd,
+}
+
+/// How a [`ScriptChange`] has ended. The bytes are the text of its error reply.
+pub enum ChangeEnd {
+    /// It has succeeded.
+    Done,
+    /// The user lacks the permission. As in Redis, the reply's code does not show that.
+    Denied(Vec<u8>),
+    /// It has another error.
+    Failed(Vec<u8>),
 }
 
 /// What a command has deleted as a whole.

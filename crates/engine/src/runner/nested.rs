@@ -28,7 +28,7 @@ use smallvec::SmallVec;
 use wire::args::{Args, ArgsQueue};
 use wire::reply::Protocol;
 
-pub use crate::context::observer::{Deleted, Inner, Observer, Origin, ScriptChange};
+pub use crate::context::observer::{ChangeEnd, Deleted, Inner, Observer, Origin, ScriptChange};
 
 /// The result of a command inside another one. Its reply has been written in any case.
 #[derive(Debug)]
@@ -104,7 +104,8 @@ impl<'c> Call<'c> {
         let (db, reply) = (self.session.db, self.reply.since(start));
         self.observer.ran(&Inner { resolved, args, db, reply, verdict, limit, origin });
         if origin == Origin::Script && spec.is_audited(&args) {
-            let change = self.script_change(resolved, &args, reply.strip_prefix(b"-"));
+            let end = reply.strip_prefix(b"-").map_or(ChangeEnd::Done, |error| ChangeEnd::Failed(error.to_vec()));
+            let change = self.script_change(resolved, &args, end);
             self.at_end(move |ending| {
                 if let Ending::Commit(_, observer) = ending {
                     observer.audited(&change);
@@ -116,11 +117,11 @@ impl<'c> Call<'c> {
 
     /// Describes an administrative command of the running script for the observer.
     #[cold]
-    pub(crate) fn script_change(&self, resolved: Resolved, args: &Args<'_>, error: Option<&[u8]>) -> ScriptChange {
+    pub(crate) fn script_change(&self, resolved: Resolved, args: &Args<'_>, end: ChangeEnd) -> ScriptChange {
         let mut command = ArgsQueue::default();
         command.push(args.iter());
         let (user, protocol_name) = (self.session.user.name().to_vec(), self.session.protocol_name);
-        ScriptChange { resolved, command, user, protocol_name, error: error.map(<[u8]>::to_vec) }
+        ScriptChange { resolved, command, user, protocol_name, end }
     }
 
     /// Tells the observer what the command has deleted, unless that is undone.

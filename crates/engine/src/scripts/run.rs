@@ -15,6 +15,7 @@ use crate::acl::{self, Context};
 use crate::context::call::{Call, Flow};
 use crate::context::engine::{Engine, Scratch};
 use crate::context::host::Host;
+use crate::context::observer::ChangeEnd;
 use crate::context::observer::Origin;
 use crate::context::resolve::resolve;
 use crate::context::session::Session;
@@ -575,11 +576,12 @@ pub(crate) fn resolve_within(
 
 impl ScriptHost for Within<'_, '_> {
     fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Vec<u8>) -> Called {
+        let mut is_denied = false;
         let ready = self.resolve(&args).and_then(|resolved| {
             if !acl::allows_step(self.call, resolved, &args) {
                 // The refusal is logged, so the script must not run again.
                 self.call.lock_remaining()?;
-                acl::permit_step(self.call, resolved, &args, Context::Script)?;
+                acl::permit_step(self.call, resolved, &args, Context::Script).inspect_err(|_| is_denied = true)?;
             }
             self.ensure_locked(resolved, &args)?;
             Ok(resolved)
@@ -589,7 +591,7 @@ impl ScriptHost for Within<'_, '_> {
             Err(_) if self.call.ensure_no_conflict().is_err() => return Called::Aborted,
             Err(error) => {
                 self.call.observer.refused(&args, error.reply());
-                self.audit_refusal(&args, &error);
+                self.audit_refusal(&args, &error, is_denied);
                 Reply::new(reply, protocol).error(error.reply());
                 self.call.track_failure(None, &error, Origin::Script);
                 return if self.must_abort() { Called::Aborted } else { Called::Declined };
@@ -640,13 +642,15 @@ impl ScriptHost for Within<'_, '_> {
 impl Within<'_, '_> {
     /// Tells the observer of an administrative command that was refused before it ran.
     #[cold]
-    fn audit_refusal(&mut self, args: &Args<'_>, error: &Error) {
+    fn audit_refusal(&mut self, args: &Args<'_>, error: &Error, is_denied: bool) {
         // After a conflict, the script runs again, and the refusal is logged then.
         if let Ok(resolved) = resolve(self.call.table, args)
             && resolved.spec.is_audited(args)
             && self.call.lock_remaining().is_ok()
         {
-            self.call.observer.audited(&self.call.script_change(resolved, args, Some(error.reply().as_bytes())));
+            let error = error.reply().as_bytes().to_vec();
+            let end = if is_denied { ChangeEnd::Denied(error) } else { ChangeEnd::Failed(error) };
+            self.call.observer.audited(&self.call.script_change(resolved, args, end));
         }
     }
 

@@ -20,6 +20,7 @@ pub(crate) use self::text::describe_command;
 
 use crate::Server;
 use config::redact::UserData;
+use engine::nested::ChangeEnd;
 use parking_lot::Mutex;
 
 /// Who has asked for a change.
@@ -85,12 +86,19 @@ impl ChangeOutcome {
 
     /// The outcome that the text of an error reply shows.
     pub(crate) fn of_error(error: &[u8]) -> ChangeOutcome {
-        let code: String = error.iter().copied().take_while(u8::is_ascii_uppercase).map(char::from).collect();
+        let code = code_of(error);
         match code.as_str() {
             "NOAUTH" | "NOPERM" => ChangeOutcome::Denied(code),
-            "ERR" if error.starts_with(b"ERR ACL failure") => ChangeOutcome::Denied(code),
             "NOREPLICAS" | "UNCERTAIN" => ChangeOutcome::Unknown,
             _ => ChangeOutcome::Failed(code),
+        }
+    }
+
+    pub(crate) fn of_script(end: &ChangeEnd) -> ChangeOutcome {
+        match end {
+            ChangeEnd::Done => ChangeOutcome::Done,
+            ChangeEnd::Denied(error) => ChangeOutcome::Denied(code_of(error)),
+            ChangeEnd::Failed(error) => ChangeOutcome::of_error(error),
         }
     }
 
@@ -102,6 +110,10 @@ impl ChangeOutcome {
             _ => ChangeOutcome::Unknown,
         }
     }
+}
+
+fn code_of(error: &[u8]) -> String {
+    error.iter().copied().take_while(u8::is_ascii_uppercase).map(char::from).collect()
 }
 
 /// An administrative request of a protocol over HTTP. While it exists, the commands of its executor are logged with its

@@ -152,7 +152,7 @@ impl Observer for NestedObserver<'_> {
 
     fn audited(&self, change: &ScriptChange) {
         let author = Author::new(self.server, Some(&change.user), self.client.address(), change.protocol_name);
-        let outcome = change.error.as_deref().map_or(ChangeOutcome::Done, ChangeOutcome::of_error);
+        let outcome = ChangeOutcome::of_script(&change.end);
         author.log(&describe_command(&change.resolved, &change.command.args(0)), &outcome, Some("script"));
     }
 
