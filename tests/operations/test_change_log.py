@@ -10,7 +10,7 @@ from tests.harness.buckets import policy, statement
 from tests.harness.http import Http
 from tests.harness.s3_requests import error_of, send_signed
 from tests.harness.s3_server import SECRET, RootKeyServer, s3_client
-from tests.harness.shards import spread
+from tests.harness.shards import detach, spread
 
 JSON_LOG = "--log-format json"
 PASSWORD = "hunter2"
@@ -297,6 +297,14 @@ def test_a_change_through_a_follower_is_logged_once(start_cluster):
         address = client.call("CLIENT", "INFO").split(b" addr=")[1].split()[0].decode()
         client.pipeline([["SELECT", 3], *(command for change in changes for command in (["GET", "a"], change.split()))])
     assert log.summary("client", "server") == [(change, "ok", address, follower) for change in changes]
+    detach(cluster, 4)
+    log.take()
+    script = ["EVAL", "redis.call('FLUSHDB')", 0]
+    for node in cluster.nodes:
+        with node.connect() as client:
+            client.pipeline([["SELECT", 4], script])
+        assert http_as(node, "ann").request("POST", "/v1/command?db=4", script).status == 200
+        assert sorted(log.summary("protocol")) == [("FLUSHDB", "ok", "http"), ("FLUSHDB", "ok", "resp")]
     member = cluster.member_id(follower)
     assert follower.call("CLUSTER", "FAILOVER", "TO", member) == b"OK"
     assert log.summary() == [(f"CLUSTER FAILOVER TO {member}", "ok")]

@@ -63,6 +63,9 @@ const REPLY_MIB_MASK: u64 = (1 << 16) - 1;
 /// The flag of [`Call::shares_reply_memory`]. Earlier releases ignore it.
 const SHARES_REPLY_MEMORY: u64 = 1 << 49;
 
+/// The flags of [`Call::protocol_name`], for the protocols that run scripts. Earlier releases ignore them.
+const PROTOCOLS: [(u64, &str); 2] = [(1 << 50, "resp"), (1 << 51, "http")];
+
 /// The flag of [`Call::ignores_quota`].
 const IGNORES_QUOTA: u64 = 1 << 8;
 
@@ -175,6 +178,8 @@ pub struct Call {
     pub is_exact: bool,
     /// The client has connected to a TLS port.
     pub is_secure: bool,
+    /// The client's protocol, for the log of a script's administrative changes.
+    pub protocol_name: Option<&'static str>,
     /// The caller has memory for replies of this size, unless they come in parts. It is sent in whole MiB, up to 64 GiB.
     pub reply_bytes_max: Option<usize>,
     /// That size is only this call's share. The caller understands [`Outcome::TooLarge`].
@@ -335,7 +340,11 @@ impl Call {
             (HAS_MESSAGES, self.first_message != 0),
         ];
         let reply_mib = self.reply_bytes_max.map_or(0, |bytes| ((bytes as u64 >> 20) + 1).min(REPLY_MIB_MASK));
-        flags.iter().fold(reply_mib << REPLY_MIB_SHIFT, |bits, (flag, is_set)| bits | if *is_set { *flag } else { 0 })
+        let protocols = PROTOCOLS.map(|(flag, name)| (flag, self.protocol_name == Some(name)));
+        flags
+            .iter()
+            .chain(&protocols)
+            .fold(reply_mib << REPLY_MIB_SHIFT, |bits, (flag, is_set)| bits | if *is_set { *flag } else { 0 })
     }
 
     /// Appends what [`Call::encode`] returns.
@@ -426,6 +435,7 @@ impl Call {
             is_primary: flags & IS_PRIMARY != 0,
             is_exact: flags & IS_EXACT != 0,
             is_secure: flags & IS_SECURE != 0,
+            protocol_name: PROTOCOLS.iter().find(|(flag, _)| flags & flag != 0).map(|(_, name)| *name),
             reply_bytes_max: (flags >> REPLY_MIB_SHIFT & REPLY_MIB_MASK).checked_sub(1).map(|mib| (mib as usize) << 20),
             shares_reply_memory: flags & SHARES_REPLY_MEMORY != 0,
             may_block: false,

@@ -94,10 +94,7 @@ impl<'c> Callee<'c> {
             Some(remote) => Arc::clone(&remote.client),
             None => server.clients.unregistered_at(call.client, &call.address),
         };
-        let mut session = Session::new(call.client, server.host().users());
-        // Only scripts log it. These are the two protocols that run scripts, and a call does not name its own.
-        session.protocol_name =
-            remote.as_ref().map_or("unknown", |remote| if remote.is_resp { "resp" } else { "http" });
+        let session = Session::new(call.client, server.host().users());
         let mut executor = Executor::with(server, client, session, Origin::Call);
         executor.connection.admission.ends_with_kill = remote.as_ref().is_some_and(|remote| remote.is_resp);
         executor.connection.remote = remote;
@@ -137,6 +134,7 @@ impl<'c> Callee<'c> {
         session.is_primary = call.is_primary;
         session.is_exact = call.is_exact;
         session.is_secure = call.is_secure;
+        session.protocol_name = call.protocol_name.unwrap_or("unknown");
         session.expected_share = call.expected_share;
         session.probes = call.probes;
         session.copied_subscriptions = call.subscriptions.as_deref().cloned().map(Box::new);

@@ -214,6 +214,7 @@ impl Dispatcher<'_> {
         call.is_primary = session.is_primary;
         call.is_exact = session.is_exact;
         call.is_secure = session.is_secure;
+        call.protocol_name = Some(session.protocol_name);
         call.debugs = session.debugs.is_some() && self.executor.is_resident();
         call.ignores_memory_limit = self.executor.connection.ignores_memory_limit;
         call.ignores_quota = session.ignores_database_quota;
