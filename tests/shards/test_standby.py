@@ -7,6 +7,7 @@ import shutil
 import time
 
 import pytest
+import redis
 
 from tests.harness import Background, Cluster, wait_until
 from tests.harness.features import start_forwarding_cluster
@@ -166,3 +167,15 @@ def test_a_demoted_cluster_refuses_every_kind_of_write_across_shards(cluster):
     for write in writes:
         assert "READONLY" in str(node.call(*write)), write
     assert node.call("MGET", *COUNTERS) == [b"old"] * len(COUNTERS)
+
+
+def test_a_sentinel_client_that_lists_both_sites_finds_the_primary(cluster, standby):
+    sites = [[(node.host, node.port) for node in nodes] for nodes in ([standby], cluster.nodes)]
+    standby_first, standby_last = (redis.Sentinel(first + second) for first, second in (sites, sites[::-1]))
+    catch_up(standby, cluster.leader())
+    assert standby_first.master_for("larder").incr("count") == 1
+    catch_up(standby, cluster.leader())
+    promote(standby)
+    for node in cluster.nodes:
+        wait_until(lambda: node.info("replication")["site_role"] == "fenced")  # noqa: B023
+    assert standby_last.master_for("larder").incr("count") == 2

@@ -10,6 +10,7 @@ use engine::call::{Call, Flow};
 use engine::cluster::{ClusterView, MemberState, MemberView};
 use engine::error::Error;
 use engine::refuse;
+use engine::role::SiteRole;
 use engine::route::Route;
 use engine::run::unknown_command;
 use engine::spec::{Arity, Flags, ROW, Spec};
@@ -29,7 +30,9 @@ pub const SENTINEL: Spec = Spec {
 };
 
 fn sentinel(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let Some(view) = known(call) else { return Err(unknown_command(&call.args)) };
+    let Some(mut view) = known(call) else { return Err(unknown_command(&call.args)) };
+    // A client that lists both sites then asks the other one.
+    view.leader = view.leader.filter(|_| call.host.site_role() == SiteRole::Primary);
     let word = call.args.nth(1).unwrap_or_default().to_ascii_lowercase();
     let (arg_count, reply) = (call.args.count(), &mut call.reply);
     match (&word[..], arg_count) {
