@@ -117,6 +117,18 @@ def test_a_write_to_an_expired_key_begins_a_new_value(server, replica):
     assert_equal(replica, server)
 
 
+@pytest.mark.parametrize("program", READERS)
+def test_a_group_has_not_read_entries_that_are_added_later(server, program):
+    with replica_of(server, program) as replica:
+        await_replica(replica, server)
+        run(server, "XADD s 1-1 a b; XGROUP CREATE s one 0 ENTRIESREAD 5; XGROUP CREATE s two 0")
+        run(server, "XGROUP SETID s two 0 ENTRIESREAD 5; XADD s 2-1 a b")
+        await_replica(replica, server)
+        for node in (server, replica):
+            groups = node.call("XINFO", "GROUPS", "s")
+            assert [group[group.index(b"entries-read") + 1] for group in groups] == [1, 1]
+
+
 def test_only_the_primary_removes_an_expired_key(server):
     """A command in the stream may extend a key that expires while the snapshot is written."""
     run(server, "DEBUG SET-ACTIVE-EXPIRE 0; SET session value PX 1; SET other value")

@@ -178,6 +178,11 @@ fn group_options(call: &Call<'_>, may_create: bool) -> Result<(bool, Option<u64>
     Ok((creates, entries_read))
 }
 
+/// As in Redis 8, a group cannot be told that it has read more entries than were added.
+fn progress_within(added_count: u64, last_id: StreamId, entries_read: Option<u64>) -> Progress {
+    Progress { last_id, entries_read: entries_read.map(|count| count.min(added_count)) }
+}
+
 fn create(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, group, id) = (call.arg(2), call.arg(3), call.arg(4));
     let (creates, entries_read) = group_options(call, true)?;
@@ -189,7 +194,8 @@ fn create(call: &mut Call<'_>) -> Result<Flow, Error> {
     if stream.is_some_and(|stream| stream.group(group).is_some()) {
         return Err(Error::text("BUSYGROUP Consumer Group name already exists"));
     }
-    call.tx.stream_put_group(key, group, Progress { last_id, entries_read });
+    let added_count = stream.map_or(0, |stream| stream.counters().entries_added);
+    call.tx.stream_put_group(key, group, progress_within(added_count, last_id, entries_read));
     call.notify(Event::Stream, "xgroup-create", key);
     call.reply.ok();
     Ok(Flow::Done)
@@ -199,11 +205,12 @@ fn set_id(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, group, id) = (call.arg(2), call.arg(3), call.arg(4));
     let (_, entries_read) = group_options(call, false)?;
     required_group(call)?;
+    let counters = required(call)?.counters();
     let last_id = match id {
-        b"$" => required(call)?.counters().last_id,
+        b"$" => counters.last_id,
         _ => parse_id_or_edge(id, 0)?,
     };
-    call.tx.stream_put_group(key, group, Progress { last_id, entries_read });
+    call.tx.stream_put_group(key, group, progress_within(counters.entries_added, last_id, entries_read));
     call.notify(Event::Stream, "xgroup-setid", key);
     call.reply.ok();
     Ok(Flow::Done)

@@ -123,7 +123,7 @@ fn groups(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn write_progress(reply: &mut Reply<'_>, stream: &Stream, group: &Group) {
     let progress = group.progress();
     write_id(named(reply, "last-delivered-id"), progress.last_id);
-    // XSETID and ENTRIESREAD can leave a group with more entries read than were added.
+    // XSETID can leave a group with more entries read than were added.
     let entries_read = progress.entries_read.map(|count| count.min(stream.counters().entries_added));
     write_known(named(reply, "entries-read"), entries_read.map(|count| count as i64));
     write_known(named(reply, "lag"), stream.lag(group).map(|lag| lag.max(0)));
