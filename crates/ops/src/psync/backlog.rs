@@ -5,6 +5,7 @@
 //! Invariant: it has all bytes from the `next` of each connected replica on.
 
 use super::script::{Script, put_select};
+use base::prefetch::prefetch_for_write;
 use budget::{Charge, Part};
 use clients::feed::Bounds;
 use journal::Position;
@@ -15,6 +16,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 const BLOCK_BYTES: usize = 64 << 10;
+/// The lines after the end that the next small commands will fill.
+const PREFETCH_DISTANCES: [usize; 2] = [192, 256];
 /// As in Redis. A replica gives up after a minute of silence.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// The process is asked for memory whenever the backlog has grown by so many blocks.
@@ -172,6 +175,10 @@ impl Backlog {
             };
             let (now, later) = bytes.split_at(bytes.len().min(BLOCK_BYTES - block.len()));
             block.extend_from_slice(now);
+            // The block has left the cache since its last use, and unlocking the backlog waits for the writes to it.
+            for ahead in PREFETCH_DISTANCES {
+                prefetch_for_write(block.as_ptr().wrapping_add(block.len() + ahead));
+            }
             (self.end_offset, bytes) = (self.end_offset + now.len() as u64, later);
         }
         self.replicas.iter_mut().filter_map(|replica| replica.waker.take()).for_each(Waker::wake);

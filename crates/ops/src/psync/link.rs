@@ -35,8 +35,8 @@ const SHARDED: &str = "a replica cannot follow a spread or detached database; us
 const CHUNK_BYTES: usize = 256 << 10;
 /// An idle link looks for acknowledgements, and for a reason to end, at this interval.
 const TICK: Duration = Duration::from_millis(250);
-/// After sending less than a chunk, the link pauses, so that one system call serves many writes.
-const PAUSE: Duration = Duration::from_millis(1);
+/// After sending less than a chunk, the link pauses, so that one wake-up and one system call serve many writes.
+const PAUSE: Duration = Duration::from_millis(5);
 
 /// A replica's place in its feed.
 struct Attachment {

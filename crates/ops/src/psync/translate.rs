@@ -59,6 +59,8 @@ struct Translation<'t, 's> {
     captured: BTreeMap<(u8, &'t [u8]), TracedBatch<'t>>,
     /// Whether transfers become commands. Otherwise their targets are captured.
     repeats_transfers: bool,
+    /// Whether it has changed a part of a string, which may be a HyperLogLog.
+    has_patched: bool,
     /// The transfers that the replica has under a temporary name, each with the number of its database.
     transfers: Vec<(PartitionId, &'t [u8], u8)>,
 }
@@ -80,11 +82,14 @@ pub(super) fn translate<'t>(
         flushed_dbs: 0,
         captured,
         repeats_transfers: true,
+        has_patched: false,
         transfers,
     };
     translation.prepare();
     translation.repeat_effects()?;
-    translation.invalidate_counts()?;
+    if translation.has_patched {
+        translation.invalidate_counts()?;
+    }
     std::mem::take(&mut translation.captured)
         .into_iter()
         .try_for_each(|(key, batch)| translation.capture(batch, key))?;
@@ -130,6 +135,7 @@ impl<'t> Translation<'t, '_> {
                         self.script.add(&[b"SWAPDB", &format_i64(db.into()), &format_i64(other.into())]);
                     }
                     Effect::FlushDb => self.flushed_dbs |= 1 << db,
+                    Effect::PatchString { .. } => self.has_patched = true,
                     Effect::Json { key, .. } if self.dialect.holds(Kind::Json) => {
                         self.captured.insert((db, key), *batch);
                     }
@@ -140,7 +146,8 @@ impl<'t> Translation<'t, '_> {
                 }
             }
         }
-        for db in (0..LIBRARY_DB).take_while(|db| self.flushed_dbs >> db != 0).collect::<SmallVec<[u8; 16]>>() {
+        let flushed_dbs = self.flushed_dbs;
+        for db in (0..LIBRARY_DB).take_while(|db| flushed_dbs >> db != 0) {
             if self.is_flushed(db) {
                 self.script_in(db).add(&[b"FLUSHDB"]);
             }
