@@ -15,7 +15,7 @@ from tests.harness.health import findings, wait_for_finding
 from tests.harness.shards import detach, spread, wait_until_settled
 from tests.operations.backups import take_backup
 from tests.operations.recovery import wait_for_base
-from tests.operations.sites import COUNTERS, OFTEN, Orders, catch_up, is_read_only, new_standby, promote, site_tool
+from tests.operations.sites import COUNTERS, OFTEN, Orders, archiving, catch_up, is_read_only, new_standby, promote, site_tool
 from tests.permissions.driver import PASSWORD, World
 from tests.permissions.table_resp import Resp
 
@@ -179,3 +179,22 @@ def test_a_sentinel_client_that_lists_both_sites_finds_the_primary(cluster, stan
     for node in cluster.nodes:
         wait_until(lambda: node.info("replication")["site_role"] == "fenced")  # noqa: B023
     assert standby_last.master_for("larder").incr("count") == 2
+
+
+@pytest.mark.parametrize("stores_users", [False, True])
+def test_a_cluster_takes_over_from_a_single_node(start_server, tmp_path, stores_users):
+    primary = start_server(*archiving(tmp_path))
+    assert primary.call("SET", "key", "value") == b"OK"
+    with Cluster(OFTEN, "--standby-of", tmp_path, size=0, elections=True) as second:
+        for node in second.create_peers(3):
+            node.spawn()
+        standby = min(second.nodes, key=lambda node: node.cluster_port)
+        wait_until(standby.is_serving, "the first peer is the standby")
+        if stores_users:
+            assert primary.call("ACCESSKEY", "ADD", "default", "app-key", PASSWORD * 2)
+        catch_up(standby, primary)
+        promote(standby)
+        second.wait_until_whole()
+        for node in second.nodes:
+            assert node.call("GET", "key") == b"value"
+            assert node.call("ACCESSKEY", "LIST") == primary.call("ACCESSKEY", "LIST")

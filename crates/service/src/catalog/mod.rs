@@ -660,8 +660,11 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), StartError> {
 /// A restored node also waits for the map of its shards.
 pub async fn await_first_copy(server: &Server) {
     let lacks_map = || server.node.keyspace.share() != Share::WHOLE && server.committed_rows().is_empty();
+    // A single node may have no catalog, and its standby creates none. A leader has enforced the rows that it has.
+    let is_standby = || server.process.site.is_standby() && !server.must_forward();
+    let lacks_users = || !(server.follows_catalog() || is_standby());
     let received = async || {
-        while server.node.cluster.is_some() && server.uses_catalog() && (!server.follows_catalog() || lacks_map()) {
+        while server.node.cluster.is_some() && server.uses_catalog() && (lacks_users() || lacks_map()) {
             tokio::time::sleep(POLL_INTERVAL / 5).await;
         }
     };
