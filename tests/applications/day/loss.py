@@ -90,6 +90,7 @@ def play(seed: int, seconds: float) -> str:
         # This raises what has failed before the loss.
         working.done()
         assert orders.error is None, orders.error
+        assert not [(one.name, one.errors) for one in applications.all if one.errors]
         is_lost = True
         with suspended(cluster):
             result = take_over(standby, orders, time.time() * 1000)
