@@ -46,6 +46,15 @@ def suspended(cluster: Cluster) -> Iterator[None]:
         send(signal.SIGCONT)
 
 
+def forget_fence(cluster: Cluster) -> None:
+    """A node that has started during the takeover has seen the fence, and would refuse the applications for ever."""
+    for node in cluster.nodes:
+        if (mark := node.dir / "TAKEN-OVER").exists():
+            node.kill()
+            mark.unlink()
+            node.start()
+
+
 def take_over(standby: Server, orders: Orders, lost_ms: float) -> str:
     time_ms = promote(standby)
     count = orders.check(standby, time_ms)
@@ -97,11 +106,9 @@ def play(seed: int, seconds: float) -> str:
         with suspended(cluster):
             result = take_over(standby, orders, time.time() * 1000)
             shutil.rmtree(archive / "log/fences")
-            # A node that has started meanwhile has seen the fence.
-            for node in cluster.nodes:
-                (node.dir / "TAKEN-OVER").unlink(missing_ok=True)
         # The interrupted task may fail.
         working.future.exception()
+        forget_fence(cluster)
         return f"lost after {pause:.1f} s: {result}"
 
 
