@@ -165,6 +165,14 @@ def test_traffic_on_every_node_survives_a_frozen_leader(cluster):
 
 
 @pytest.mark.long
+def test_traffic_on_every_node_survives_when_its_database_is_detached(start_cluster):
+    cluster = start_cluster("--partitions 4", amqp=True)
+    for db in range(1, 5):
+        with traffic(cluster.nodes, str(db)):
+            detach(cluster, db)
+
+
+@pytest.mark.long
 def test_traffic_survives_in_a_detached_database(start_cluster):
     cluster = start_cluster("--partitions 4", amqp=True)
     detach(cluster, 3)

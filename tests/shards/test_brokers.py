@@ -95,38 +95,37 @@ def test_a_forwarded_client_keeps_its_permissions(sharded):
 
 
 @pytest.mark.long
-def test_a_detach_closes_only_its_connections_and_the_new_shard_recovers_them(sharded):
+def test_a_connection_keeps_its_messages_and_queues_when_its_database_is_detached(sharded):
     db, node = 4, sharded.follower()
-    with open_channel(node, str(db)) as moved, open_channel(node, str(MAIN)) as staying:
-        moved.queue_declare("dead", durable=True)
+    with open_channel(node, str(db)) as moved:
         moved.queue_declare("leased", durable=True)
         moved.queue_declare("own", exclusive=True)
         moved.queue_declare("transient")
-        moved.queue_declare(
-            "late", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
-        )
-        moved.basic_publish("", "leased", b"unacknowledged")
-        moved.basic_publish("", "own", b"lost with its queue")
-        moved.basic_publish("", "late", b"expired", pika.BasicProperties(expiration="2500"))
-        assert moved.basic_get("leased")[2] == b"unacknowledged"
-        term = sharded.leader().last_term_led()
+        for queue, body in [("leased", b"settled"), ("leased", b"unacknowledged"), ("own", b"kept")]:
+            moved.basic_publish("", queue, body)
+        settled, _ = (moved.basic_get("leased")[0] for _ in range(2))
         detach(sharded, db)
-        wait_until_closed(moved)
-        if sharded.leader().last_term_led() == term:
-            staying.queue_declare("", exclusive=True)
-    # No AMQP client has made the new shard load its topology.
-    client = select(node, db)
-    wait_until(lambda: [client.call("QLEN", queue) for queue in ["leased", "dead", "own"]] == [1, 1, 0], "recovery")
+        assert moved.basic_get("leased")[2] is None and take(moved, "own")[2] == b"kept"
+        moved.basic_ack(settled.delivery_tag)
     with open_channel(node, str(db)) as channel:
         delivery, _, body = take(channel, "leased")
-        assert (delivery.redelivered, body) == (True, b"unacknowledged")
+        assert (delivery.redelivered, body, delivery.message_count) == (True, b"unacknowledged", 0)
+    assert sorted(queue["name"] for queue in api(node, "GET", f"queues/{db}").json()) == ["leased", "transient"]
+
+
+@pytest.mark.long
+def test_messages_expire_in_a_new_shard_without_a_client(sharded):
+    db, node = 13, sharded.follower()
+    with open_channel(node, str(db)) as channel:
+        channel.queue_declare("dead", durable=True)
+        arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+        channel.queue_declare("late", durable=True, arguments=arguments)
+        channel.basic_publish("", "late", b"expired", pika.BasicProperties(expiration="2500"))
+    detach(sharded, db)
+    with select(node, db) as client:
+        wait_until(lambda: client.call("QLEN", "dead") == 1, "the message has expired")
+    with open_channel(node, str(db)) as channel:
         assert [death["count"] for death in take(channel, "dead")[1].headers["x-death"]] == [1]
-    assert sorted(queue["name"] for queue in api(node, "GET", f"queues/{db}").json()) == [
-        "dead",
-        "late",
-        "leased",
-        "transient",
-    ]
 
 
 def test_the_management_api_covers_all_shards(sharded):

@@ -23,7 +23,7 @@ pub use routing::ticket::Ticket;
 /// Why the writes of an earlier session cannot be listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResolveError {
-    /// This node does not lead.
+    /// No leader of the shard has answered.
     NotLeader,
     /// The log no longer has them, or a receipt lacks its replies.
     Unknown,
@@ -31,8 +31,16 @@ pub enum ResolveError {
 
 impl Server {
     /// The reply of each write that [`write_with_receipt`] has committed after the ticket's horizon, by its number.
-    pub async fn writes_of(self: &Arc<Self>, ticket: Ticket) -> Result<BTreeMap<u64, i64>, ResolveError> {
-        let bytes = self.answer_about_ticket(Question::Resolve(ticket)).await.ok_or(ResolveError::NotLeader)?;
+    ///
+    /// The ticket is of `shard`. If the database has moved here since, its receipts have stayed in that shard's log.
+    pub async fn writes_of(self: &Arc<Self>, shard: u32, ticket: Ticket) -> Result<BTreeMap<u64, i64>, ResolveError> {
+        let question = Question::Resolve(ticket);
+        let bytes = if shard == self.shard() {
+            self.answer_about_ticket(question).await
+        } else {
+            self.router().ask_about_ticket(shard, question).await
+        };
+        let bytes = bytes.ok_or(ResolveError::NotLeader)?;
         let answer = Answer::decode(bytes, 0).ok().filter(|answer| answer.outcome != Outcome::Unknown);
         let answer = answer.ok_or(ResolveError::Unknown)?;
         let mut start = 0;

@@ -81,15 +81,13 @@ def play(seed: int, seconds: float) -> str:
         catch_up(standby, cluster.nodes[0])
         operator, is_lost = Operator(site, applications, chance), False
 
-        closed: set[str] = set()
-
-        def detach_queues() -> None:
-            # That closes the AMQP connections, so their unacknowledged messages are delivered again.
-            closed.update(["pika", "celery-amqp"])
-            detach(cluster, AMQP_DB)
-
         def work() -> None:
-            tasks = [detach_queues, lambda: spread(cluster, 0, 4), operator.restart_nodes, operator.back_up]
+            tasks = [
+                lambda: detach(cluster, AMQP_DB),
+                lambda: spread(cluster, 0, 4),
+                operator.restart_nodes,
+                operator.back_up,
+            ]
             chance.shuffle(tasks)
             for task in tasks:
                 if not is_lost:
@@ -101,7 +99,7 @@ def play(seed: int, seconds: float) -> str:
         # This raises what has failed before the loss.
         working.done()
         assert orders.error is None, orders.error
-        assert not [(one.name, one.errors) for one in applications.all if one.errors and one.name not in closed]
+        assert not [(one.name, one.errors) for one in applications.all if one.errors]
         is_lost = True
         with suspended(cluster):
             result = take_over(standby, orders, time.time() * 1000)

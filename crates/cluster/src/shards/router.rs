@@ -14,6 +14,7 @@ use net::future::BoxFuture;
 use net::rpc::Kind;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure};
+use routing::ticket::Question;
 use service::Server;
 use service::executor::Executor;
 use service::forwarding::{ForwardResult, Forwarder};
@@ -122,6 +123,13 @@ impl Router for ShardManager {
 
     fn has_restarted<'f>(&self, server: &'f Server) -> BoxFuture<'f, bool> {
         Box::pin(super::poll::has_restarted(server))
+    }
+
+    fn ask_about_ticket(&self, shard: u32, question: Question) -> BoxFuture<'_, Option<Vec<u8>>> {
+        Box::pin(async move {
+            let answer = self.ask_while_leading(self.leader_of(shard)?, shard, question).await;
+            answer.filter(|answer| !answer.is_empty())
+        })
     }
 
     fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, ReachError>> {

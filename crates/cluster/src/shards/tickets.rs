@@ -105,7 +105,7 @@ impl ShardManager {
     }
 
     /// The answer of `node`; `None` if it cannot be reached, or another node leads first.
-    async fn ask_while_leading(&self, node: NodeId, shard: u32, question: Question) -> Option<Vec<u8>> {
+    pub(super) async fn ask_while_leading(&self, node: NodeId, shard: u32, question: Question) -> Option<Vec<u8>> {
         tokio::select! {
             biased;
             answer = self.ask(node, Kind::Ticket, question.encode(shard)) => answer.ok(),

@@ -30,6 +30,7 @@ use net::future::BoxFuture;
 use node::manifest::Features;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure};
+use routing::ticket::Question;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
@@ -153,6 +154,9 @@ pub trait Router: Send + Sync {
     /// Whether `server` is its shard's first leader since a restart of the cluster: a majority of its voters answers, and no member
     /// that answers has known an earlier leader, or has a proxy.
     fn has_restarted<'f>(&self, server: &'f Server) -> BoxFuture<'f, bool>;
+
+    /// Asks the leader of a shard about a ticket, once. `None` if none answers.
+    fn ask_about_ticket(&self, shard: u32, question: Question) -> BoxFuture<'_, Option<Vec<u8>>>;
 
     /// Implements [`Server::ask_leader`].
     fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, ReachError>>;

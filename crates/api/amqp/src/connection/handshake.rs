@@ -240,7 +240,10 @@ impl AmqpConnection {
         if vhost.is_deleted() {
             return Err(Refusal::no_vhost(name).into());
         }
-        self.tie = Some(broker.server.tie_client(self.executor.client(), vhost.db));
+        // The client of a session follows its database.
+        if self.peer.uplink().is_none() {
+            self.tie = Some(broker.server.tie_client(self.executor.client(), vhost.db));
+        }
         self.background = Some(Background { consumer: self.executor.detached(), system: broker.executor(&vhost) });
         (self.vhost, self.access) = (Some(vhost), Some(access));
         self.enter(Stage::Ready);

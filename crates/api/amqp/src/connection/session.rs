@@ -3,7 +3,7 @@
 //! ```text
 //! open ─► restore ─► turns … ─┬─ the connection ends ─► clean up
 //!                             ├─ the link fails ─► suspend
-//!                             └─ the leader's epoch ends ─► dropped; the next leader loads everything
+//!                             └─ the leader's epoch ends, or the database moves ─► dropped; the next leader loads everything
 //! ```
 
 use crate::broker::Broker;
@@ -68,7 +68,12 @@ async fn serve_in_epoch(broker: &Arc<Broker>, proxied: Proxied) {
         Uplink::new(link, (client, is_remote), successor, ticket, opening.offset, names::of_queue(&broker.server));
     let mut connection = AmqpConnection::with(Arc::clone(broker), executor, Peer::Proxy(Box::new(uplink)));
     connection.epoch = epoch;
-    connection.run_session(opening, &mut resources).await;
+    let (server, db) = (&broker.server, opening.settings.db);
+    tokio::select! {
+        biased;
+        () = server.await_departure(|_| server.has_whole(db)) => {}
+        () = connection.run_session(opening, &mut resources) => {}
+    }
     // The next session needs this one's place in the user's quota.
     drop(connection);
     // This also completes a cleanup that was interrupted.
@@ -146,8 +151,6 @@ impl AmqpConnection {
         }
         resources.vhost = Some(Arc::clone(&vhost));
         self.enter_vhost(vhost, &name)?;
-        // That has tied the client to this shard. On its own node, it must outlive the leadership.
-        self.executor.client().set_shard(NO_SHARD);
         if opening.entries.is_empty() {
             self.write_frame(0, &Method::OpenOk { reserved: b"" });
             return Ok(());

@@ -43,8 +43,6 @@ const SETTLEMENTS: [Settlement; 3] = [Settlement::Ack, Settlement::Requeue, Sett
 pub enum Loss {
     /// The mirror is malformed.
     State,
-    /// Its database has moved to another shard.
-    Shard,
     /// The log cannot tell which of its writes were committed.
     Receipts,
     /// It returns after its messages were requeued, or its queues deleted.
@@ -61,7 +59,6 @@ impl From<Loss> for MethodError {
     fn from(loss: Loss) -> MethodError {
         let reason = match loss {
             Loss::State => "its state is malformed",
-            Loss::Shard => "its database has moved to another shard",
             Loss::Receipts => "the outcome of its last requests is unknown",
             Loss::Resources => "its messages were requeued, or its queues deleted",
             Loss::DirectReply => "a direct reply may have been lost",
@@ -266,8 +263,10 @@ impl AmqpConnection {
         if self.out.is_empty() && !self.uplink().owes_report(handled) {
             return Ok(());
         }
-        // Some commands, such as those for dead letters, fail silently once this node stops serving.
-        if self.broker.server.must_forward() || !self.is_in_epoch() {
+        // Some commands, such as those for dead letters, fail silently once this node stops serving the database.
+        let server = &self.broker.server;
+        let has_moved = self.vhost.as_ref().is_some_and(|vhost| !server.has_whole(vhost.db));
+        if server.must_forward() || !self.is_in_epoch() || has_moved {
             return Err(End::NotLeader);
         }
         // This includes leases and acknowledgements, on which the next leader relies.
@@ -380,9 +379,7 @@ impl AmqpConnection {
         leases: &mut Leases,
     ) -> Result<bool, MethodError> {
         let server = Arc::clone(&self.broker.server);
-        if read_number::<u32>(reader)? != server.shard() {
-            return Err(Loss::Shard.into());
-        }
+        let shard = read_number(reader)?;
         let ticket = Ticket::read(reader)?;
         self.consumer_last = read_counter(reader)?;
         if read_flag(reader)? {
@@ -401,7 +398,7 @@ impl AmqpConnection {
             self.uplink().record_reply(origin);
         }
         if may_have_written {
-            match server.writes_of(ticket).await {
+            match server.writes_of(shard, ticket).await {
                 Ok(written) => self.uplink().written.extend(written),
                 Err(ResolveError::NotLeader) => return Err(End::NotLeader.into()),
                 Err(ResolveError::Unknown) => {
