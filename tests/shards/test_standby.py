@@ -1,6 +1,7 @@
 """A standby of a cluster, through failovers and splits."""
 
 import contextlib
+import itertools
 import random
 import shlex
 import shutil
@@ -9,7 +10,7 @@ import time
 import pytest
 import redis
 
-from tests.harness import Background, Cluster, wait_until
+from tests.harness import Background, Cluster, Refused, wait_until
 from tests.harness.features import start_forwarding_cluster
 from tests.harness.health import findings, wait_for_finding
 from tests.harness.shards import detach, spread, wait_until_settled
@@ -198,3 +199,39 @@ def test_a_cluster_takes_over_from_a_single_node(start_server, tmp_path, stores_
         for node in second.nodes:
             assert node.call("GET", "key") == b"value"
             assert node.call("ACCESSKEY", "LIST") == primary.call("ACCESSKEY", "LIST")
+
+
+def test_a_promotion_completes_the_transactions_that_are_decided(cluster, standby, tmp_path, tmp_path_factory):
+    """The shards are promoted one after the other. One that asks a later one about a transaction must not conclude an abort."""
+    spread(cluster, 0, 4)
+    for db in range(1, 6):
+        detach(cluster, db)
+    leader, keys_of = cluster.leader(), {writer: [f"{writer}:{index}" for index in range(6)] for writer in range(24)}
+    assert not isinstance(leader.call("BLOB", "CREATE", "counts"), Refused)
+
+    def write(writer):
+        with contextlib.suppress(OSError, EOFError), leader.connect() as client:
+            for count in itertools.count(1):
+                changes = [("BLOB", "PUT", "counts", writer, count), *(("SET", key, count) for key in keys_of[writer])]
+                client.pipeline([("MULTI",), *changes, ("EXEC",)])
+
+    writers = [Background(write, writer) for writer in keys_of]
+    wait_until(lambda: all(leader.call("GET", keys[0]) for keys in keys_of.values()), "all have written")
+    catch_up(standby, leader)
+    for node in cluster.nodes:
+        node.kill()
+    for writer in writers:
+        writer.result()
+    assert standby.stop() == 0
+    kept = shutil.copytree(standby.dir, tmp_path_factory.mktemp("kept") / "data")
+    # Each promotion has another place between two rounds of the recovery.
+    for _ in range(20):
+        standby.start()
+        time.sleep(random.uniform(0, 0.25))
+        promote(standby)
+        for writer, keys in keys_of.items():
+            assert set(standby.call("MGET", *keys)) == {standby.call("BLOB", "GET", "counts", writer)}
+        standby.kill()
+        for directory in (standby.dir, tmp_path / "log/fences"):
+            shutil.rmtree(directory)
+        shutil.copytree(kept, standby.dir)

@@ -262,6 +262,10 @@ impl Executor {
         if server.must_forward() || server.share() == Share::NONE {
             return Err(Stop::Elsewhere);
         }
+        // A standby reads its intents and records only when it is promoted. A shard that is promoted earlier must wait for that.
+        if request.kind == Kind::Ask && server.node.keyspace.is_standby() {
+            return Err(Stop::Elsewhere);
+        }
         let is_main = server.shard() == 0;
         if is_main && request.kind != Kind::Lock && !(commands.is_empty() && request.keys.is_empty()) {
             return Err(Truncated.into());
