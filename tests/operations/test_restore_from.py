@@ -42,6 +42,20 @@ def test_without_an_archive_the_newest_backup_is_restored(start_server, tmp_path
     assert server.call("GET", "key") == b"value"
 
 
+def test_the_start_fails_if_the_servers_own_archive_may_be_newer(start_server, tmp_path):
+    first, own, empty = (tmp_path / name for name in ("first", "own", "empty"))
+    take_backup(start_server(), first)
+    server = start_server(OFTEN, "--restore-from", first, "--archive", own, http=True)
+    assert server.call("SET", "later", "value") == b"OK"
+    wait_until_archived(server)
+    server.kill()
+    empty.mkdir()
+    for place in (first, empty):
+        with pytest.raises(ServerDied, match="may have later writes"):
+            start_server("--restore-from", place, "--archive", own)
+    assert start_server("--restore-from", own, "--archive", own).call("GET", "later") == b"value"
+
+
 def test_the_start_fails_if_the_place_is_missing_or_damaged(start_server, tmp_path):
     place = tmp_path / "place"
     server = start_server("--restore-from", place, start=False)

@@ -73,7 +73,7 @@ pub(super) fn load(settings: &Settings, address: &str, signals: &mut StopSignals
             error.exit()
         });
         if !loaded? {
-            tracing::info!(place = %place.display(), "there is no backup to restore; starting empty");
+            tracing::warn!(place = %place.display(), "there is no backup to restore; starting empty");
             return Ok(false);
         }
     }

@@ -114,12 +114,31 @@ impl Base {
     }
 }
 
+/// Fails if the server has written backups before it lost its disk. They may have later writes than another place.
+fn ensure_no_own_backup(settings: &Settings) -> Result<(), Error> {
+    for own in locations(settings) {
+        let storage = Storage::open(&own, settings)?;
+        let Some(newest) = Backup::all(&storage)?.pop() else { continue };
+        if !newest.head.map_or(Ok(false), |head| fences::exists(&storage, head.stream))? {
+            return Err(Error::Refused(format!(
+                "this server writes its backups to {}, which has one already. It may have later writes. Set `restore-from` to \
+                 that place, or move its backups away",
+                own.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Opens a place, unless it has nothing to restore. Also returns whether it has an archive.
 pub fn open_unless_empty(place: &Path, settings: &Settings) -> Result<Option<(Storage, bool)>, Error> {
     let storage = Storage::open(place, settings)?;
     // The server creates its own places. Any other one that is missing has a wrong name, or is not mounted.
-    if matches!(storage, Storage::Dir(_)) && !locations(settings).contains(place) {
-        fs::metadata(place).at(place)?;
+    if !locations(settings).contains(place) {
+        if matches!(storage, Storage::Dir(_)) {
+            fs::metadata(place).at(place)?;
+        }
+        ensure_no_own_backup(settings)?;
     }
     let has_archive = !(Chain::list(&storage, 0)?.is_empty() && storage.list(ARCHIVES_DIR)?.is_empty());
     Ok((has_archive || !Backup::all(&storage)?.is_empty()).then_some((storage, has_archive)))
@@ -138,13 +157,14 @@ pub fn load_latest(place: &Path, settings: &Settings, address: &str) -> Result<b
         && fences::exists(&storage, history)?
     {
         return Err(Error::Refused(
-            "a standby has taken over from this history, so it is not the latest state".to_owned(),
+            "a standby has taken over from this history, so it is not the latest state. Set `restore-from` or `standby-of` to the \
+             archive of the new primary".to_owned(),
         ));
     }
     if let Some(problem) = restored.gaps.iter().chain(&restored.lost_blobs).chain(&restored.warning).next() {
         return Err(Error::Refused(format!("{problem}. Run `larder restore` to decide")));
     }
-    restored.notices.iter().for_each(|notice| tracing::warn!("{notice}"));
+    restored.notices.iter().flat_map(|notice| notice.lines()).for_each(|line| tracing::warn!("{line}"));
     tracing::info!("restored the data directory {}", restored.state);
     if let Some(destination) = restored.destination.take() {
         destination.keep();
