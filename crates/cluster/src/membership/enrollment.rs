@@ -316,6 +316,11 @@ impl<'a> Enrollment<'a> {
         let (endpoint, info) =
             match leader.or_else(|| members.iter().find(|(_, info)| is_led_by_old_release(info, answers))) {
                 Some(found) => *found,
+                None if self.may_load => {
+                    return Ok(Round::Wait(
+                        "it has no leader at the moment, or is a standby that is not promoted".to_owned(),
+                    ));
+                }
                 None => return Ok(Round::Wait("it has no leader at the moment".to_owned())),
             };
         if self.former.cluster.replace(cluster).is_some_and(|earlier| earlier != cluster) {
