@@ -53,7 +53,10 @@ def test_the_start_fails_if_the_servers_own_archive_may_be_newer(start_server, t
     for place in (first, empty):
         with pytest.raises(ServerDied, match="may have later writes"):
             start_server("--restore-from", place, "--archive", own)
-    assert start_server("--restore-from", own, "--archive", own).call("GET", "later") == b"value"
+    places = ["--archive", own, "--backup-dir", first]
+    with pytest.raises(ServerDied, match=f"{own}, which has one already"):
+        start_server("--restore-from", first, *places)
+    assert start_server("--restore-from", own, *places).call("GET", "later") == b"value"
 
 
 def test_the_start_fails_if_the_place_is_missing_or_damaged(start_server, tmp_path):

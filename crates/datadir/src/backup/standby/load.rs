@@ -114,9 +114,12 @@ impl Base {
     }
 }
 
-/// Fails if the server has written backups before it lost its disk. They may have later writes than another place.
-fn ensure_no_own_backup(settings: &Settings) -> Result<(), Error> {
-    for own in locations(settings) {
+/// Fails if the server has written to a place that may have later writes than `place`, before it lost its disk.
+fn ensure_no_later_place(place: &Path, settings: &Settings) -> Result<(), Error> {
+    let mut own_places = Vec::from_iter(locations(settings));
+    // The archive has the latest writes.
+    own_places.sort_by_key(|own| *own != settings.archive());
+    for own in own_places.into_iter().take_while(|own| own != place) {
         let storage = Storage::open(&own, settings)?;
         let Some(newest) = Backup::all(&storage)?.pop() else { continue };
         if !newest.head.map_or(Ok(false), |head| fences::exists(&storage, head.stream))? {
@@ -134,12 +137,10 @@ fn ensure_no_own_backup(settings: &Settings) -> Result<(), Error> {
 pub fn open_unless_empty(place: &Path, settings: &Settings) -> Result<Option<(Storage, bool)>, Error> {
     let storage = Storage::open(place, settings)?;
     // The server creates its own places. Any other one that is missing has a wrong name, or is not mounted.
-    if !locations(settings).contains(place) {
-        if matches!(storage, Storage::Dir(_)) {
-            fs::metadata(place).at(place)?;
-        }
-        ensure_no_own_backup(settings)?;
+    if matches!(storage, Storage::Dir(_)) && !locations(settings).contains(place) {
+        fs::metadata(place).at(place)?;
     }
+    ensure_no_later_place(place, settings)?;
     let has_archive = !(Chain::list(&storage, 0)?.is_empty() && storage.list(ARCHIVES_DIR)?.is_empty());
     Ok((has_archive || !Backup::all(&storage)?.is_empty()).then_some((storage, has_archive)))
 }
