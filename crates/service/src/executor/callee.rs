@@ -134,7 +134,10 @@ impl<'c> Callee<'c> {
         session.is_primary = call.is_primary;
         session.is_exact = call.is_exact;
         session.is_secure = call.is_secure;
-        session.protocol_name = call.protocol_name.unwrap_or("unknown");
+        // The call of an earlier release does not name it.
+        let listed_name =
+            executor.connection.remote.as_ref().map(|remote| if remote.is_resp { "resp" } else { "http" });
+        session.protocol_name = call.protocol_name.or(listed_name).unwrap_or("unknown");
         session.expected_share = call.expected_share;
         session.probes = call.probes;
         session.copied_subscriptions = call.subscriptions.as_deref().cloned().map(Box::new);
