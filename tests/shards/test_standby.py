@@ -16,7 +16,17 @@ from tests.harness.health import findings, wait_for_finding
 from tests.harness.shards import detach, spread, wait_until_settled
 from tests.operations.backups import take_backup
 from tests.operations.recovery import wait_for_base
-from tests.operations.sites import COUNTERS, OFTEN, Orders, archiving, catch_up, is_read_only, new_standby, promote, site_tool
+from tests.operations.sites import (
+    COUNTERS,
+    OFTEN,
+    Orders,
+    archiving,
+    catch_up,
+    is_read_only,
+    new_standby,
+    promote,
+    site_tool,
+)
 from tests.permissions.driver import PASSWORD, World
 from tests.permissions.table_resp import Resp
 
