@@ -285,8 +285,9 @@ def test_the_history_ends_where_the_standby_has_taken_over(start_server, tmp_pat
         wait_until_archived(primary)
         assert primary.stop() == 0
         shutil.copytree(place, unaware)
+        stopped_ms = time.time() * 1000
         standby.start()
-        promote(standby)
+        assert promote(standby) <= stopped_ms
     primary.start()
     assert primary.call("SET", "key", "after") == b"OK"
     assert primary.stop() == 0

@@ -36,7 +36,7 @@ use engine::role::SiteRole;
 use journal::Position;
 use service::Server;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 /// A follower archives if the tip has not moved for so many intervals.
@@ -362,6 +362,8 @@ impl<'s> LogArchive<'s> {
         let Some(cluster) = &node.cluster else {
             let position = datadir::backup::sync_journal(node)?.to_raw();
             let until_ms = if is_last { end_of(now_ms.div_euclid(1000)) } else { now_ms - 1 };
+            // The last tip covers its whole second, so the next process must acknowledge no write within that.
+            std::thread::sleep(Duration::from_millis((until_ms + 1 - now_ms).unsigned_abs()));
             return Ok(Horizon { position, until_ms: Some(until_ms) });
         };
         let leads = cluster.serves() && self.runtime.block_on(cluster.confirm_leadership()).is_ok();
