@@ -37,7 +37,13 @@ pub(super) struct Stuck {
 impl Stuck {
     /// Whether a standby that begins at `places` is past it.
     fn is_passed_by(self, places: &[Place]) -> bool {
-        let is_later = |place: &Place| self.at.is_none_or(|at| at < (place.begun, place.next));
+        let is_later = |place: &Place| {
+            self.at.is_none_or(|(begun, end)| {
+                // The primary writes a lost chain again with other chunks, so none may start at `end`.
+                let is_rewritten = begun == place.begun && place.next < end && end <= place.after;
+                (begun, end) < (place.begun, place.next) || is_rewritten
+            })
+        };
         places.iter().any(|place| place.shard == self.shard && is_later(place))
     }
 }
@@ -124,5 +130,21 @@ impl Follower {
             Err(Error::Refused(_)) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_helps_unless_it_needs_the_chunk_that_is_missing() {
+        let stuck = Stuck { shard: 2, at: Some((7, 50)) };
+        let helps = |begun, next, after| {
+            let share = keyspace::Share::NONE;
+            stuck.is_passed_by(&[Place { shard: 2, stream: 1, begun, after, next, done_count: 0, share }])
+        };
+        assert!(helps(7, 60, 65) && helps(8, 10, 10) && helps(7, 10, 55));
+        assert!(!helps(7, 50, 55) && !helps(7, 10, 45) && !helps(6, 10, 55));
     }
 }
