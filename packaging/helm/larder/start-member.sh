@@ -8,7 +8,11 @@ if [ -e "$LARDER_DATA_DIR/REMOVED" ] && [ ! -e $was_ready ]; then
     echo "this member was removed; its data is now in $aside, which you can delete once it has joined again" >&2
 fi
 if [ ! -e $was_ready ]; then
-    until curl --silent --fail --noproxy '*' --output /dev/null http://127.0.0.1:9121/health/ready; do
+    # A member that was just removed can seem ready for two seconds.
+    count=0
+    while [ $count -lt 5 ]; do
+        count=$((count + 1))
+        curl --silent --fail --noproxy '*' --output /dev/null http://127.0.0.1:9121/health/ready || count=0
         sleep 1
     done && touch $was_ready &
 fi
