@@ -53,7 +53,7 @@ def test_the_start_fails_if_the_servers_own_archive_may_be_newer(start_server, t
     for place in (first, empty):
         with pytest.raises(ServerDied, match="may have later writes"):
             start_server("--restore-from", place, "--archive", own)
-    places = ["--archive", own, "--backup-dir", first]
+    places = ["--archive", own, "--backup-dir", first, "--backup-schedule @daily"]
     with pytest.raises(ServerDied, match=f"{own}, which has one already"):
         start_server("--restore-from", first, *places)
     assert start_server("--restore-from", own, *places).call("GET", "later") == b"value"
