@@ -55,9 +55,12 @@ class Connection:
         except OSError as error:
             raise Closed(str(error)) from error
 
-    def read(self) -> Any:
-        """The next reply: `bytes` (simple or bulk), `int`, `None`, `list`, `Refused`, or one of RESP3's types."""
-        line = self._line()
+    def read(self, padding: bytes = b"") -> Any:
+        """The next reply: `bytes` (simple or bulk), `int`, `None`, `list`, `Refused`, or one of RESP3's types.
+
+        Any number of the bytes in `padding` may precede it.
+        """
+        line = self._line().lstrip(padding)
         kind, rest = line[:1], line[1:]
         if kind == b"+":
             return rest
