@@ -94,6 +94,20 @@ def test_values_spill_for_a_script(server):
 
 @pytest.mark.long
 @pytest.mark.serial
+def test_values_spill_for_a_script_that_locks_all_partitions(server):
+    fill(server)
+    script = """
+        redis.call('INCR', 'runs')
+        local rows = {}
+        for i = 1, 300000 do rows[i] = {i, i, i, i, i, i, i, i} end
+        return #rows"""
+    assert server.call("EVAL", script, 0) == 300_000
+    assert server.call("GET", "runs") == b"1"
+    assert server.peak_bytes() < GROUP_BYTES
+
+
+@pytest.mark.long
+@pytest.mark.serial
 def test_new_data_does_not_take_the_memory_of_a_request(server):
     request = encode("EXISTS", bytes(90 * MB))
     with server.connect() as client, server.connect() as writer:

@@ -40,6 +40,11 @@ pub(crate) fn reachable_bytes() -> usize {
     REACHABLE_BYTES.load(Relaxed)
 }
 
+/// Whether spilling would raise the limits noticeably.
+pub fn can_make_room() -> bool {
+    Part::Lua.bytes_max().saturating_add(GROWTH_BYTES_MIN) < reachable_bytes()
+}
+
 /// Spills values while a shortage remains, as far as that is possible.
 #[cold]
 pub fn make_room(shortage: Shortage<'_>) {

@@ -188,7 +188,7 @@ fn run_locked(runner: &mut Runner<'_>, resolved: Resolved, is_unlocked: bool, so
         failed => {
             let error = failed.err().unwrap_or(NO_MEMORY);
             call.reply.rewind(start);
-            if call.ensure_no_conflict().is_err() {
+            if call.ensure_no_conflict().is_err() || call.retries_with_room(spec, &error) {
                 call.state().locking = Locking::All;
                 return runner.retry();
             }

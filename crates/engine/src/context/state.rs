@@ -53,6 +53,10 @@ pub struct CommandState {
     pub(crate) has_met_damage: bool,
     /// It does not wait for a repair again, because the last one has failed.
     pub is_unrepairable: bool,
+    /// One of its steps has an effect that an abort keeps, so it must not run a second time.
+    pub(crate) is_unrepeatable: bool,
+    /// It has lacked memory while it had all locks. Values spill before it takes them again.
+    pub(crate) needs_room: bool,
     /// Set while its changes can be undone.
     pub(crate) undo: Option<Undo>,
     /// Set in an attempt on copies that may be repeated.

@@ -74,8 +74,6 @@ pub(crate) enum Excess {
 pub(crate) struct Catching {
     pub(crate) has_written: bool,
     pub(crate) excess: Excess,
-    /// One of its steps cannot run a second time.
-    pub(crate) is_unrepeatable: bool,
 }
 
 /// What commands have done, as far as a quota cares.

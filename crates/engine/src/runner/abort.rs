@@ -195,13 +195,17 @@ impl Call<'_> {
     #[inline]
     pub(super) fn prepare_undo(&mut self, resolved: Resolved) -> Result<(), Error> {
         let is_short = self.refuse_growth.is_some();
+        let is_reversible = is_reversible(resolved);
+        if !is_reversible {
+            self.state().is_unrepeatable = true;
+        }
         let Some(undo) = self.undo() else { return Ok(()) };
         if resolved.spec.flags.has(Flags::DENYOOM) {
             undo.claim = Some(Claim::Growth);
         } else if is_short && resolved.spec.flags.has(Flags::WRITE) {
             undo.claim = undo.claim.max(Some(claim_of(resolved.spec).max(Claim::Deletion)));
         }
-        if is_reversible(resolved) {
+        if is_reversible {
             return Ok(());
         }
         undo.rules = None;

@@ -21,7 +21,6 @@ use crate::context::call::{Call, Flow};
 use crate::context::observer::Origin;
 use crate::context::table::Resolved;
 use crate::context::undo::{Catching, Excess, Undo};
-use crate::runner::abort::is_reversible;
 use crate::types::error::{Error, Limit};
 
 /// The values of `lua-catch-limits`.
@@ -121,15 +120,6 @@ impl Call<'_> {
         Ok(())
     }
 
-    /// Records a step under a quota. An abort keeps the effect of an irreversible command, so that must not run twice.
-    pub(crate) fn track_repeatability(&mut self, resolved: Resolved) {
-        if !is_reversible(resolved)
-            && let Some(catching) = self.catching()
-        {
-            catching.is_unrepeatable = true;
-        }
-    }
-
     /// Records the end of a script with this code. Without `pcall`, a second attempt would only end with the same error.
     #[inline]
     pub(crate) fn track_script_end(&mut self, code: &[u8]) {
@@ -158,7 +148,7 @@ impl Call<'_> {
         let Some(undo) = self.undo() else { return false };
         let writes = undo.writes;
         let restarts = undo.catching.excess == Excess::Catchable
-            && !undo.catching.is_unrepeatable
+            && !self.state().is_unrepeatable
             && !self.is_aborting()
             && self.is_overgrown(writes)
             && self.catch_limits() != CatchLimits::Never;

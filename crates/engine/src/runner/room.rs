@@ -10,8 +10,8 @@
 
 use crate::context::call::Call;
 use crate::context::spec::Spec;
-use crate::types::attributes::{Flags, Group};
-use crate::types::error::Error;
+use crate::types::attributes::{Flags, Group, Scope};
+use crate::types::error::{Error, Limit};
 use crate::types::mode::Mode;
 use budget::expect_work;
 use keyspace::Tx;
@@ -57,6 +57,17 @@ impl Call<'_> {
         }
         let all_count = self.tx.resident_size(key).map_or(0, |(count, _)| count);
         self.ensure_memory(listed_count.min(all_count) * MEMBER_BYTES)
+    }
+
+    /// Whether a script that has failed with `error` runs again after values have spilled. They cannot while it has all locks.
+    #[cold]
+    pub(crate) fn retries_with_room(&mut self, spec: &Spec, error: &Error) -> bool {
+        let may_help = spec.scope == Scope::Script
+            && error.limit() == Some(Limit::Memory)
+            && self.tx.has_locked_all()
+            && budget::can_make_room();
+        let is_safe = !self.tx.has_changes() && self.observer.allows_second_attempt();
+        may_help && is_safe && !self.state().is_unrepeatable && !std::mem::replace(&mut self.state().needs_room, true)
     }
 
     /// Whether the command may be refused for the memory of the process.

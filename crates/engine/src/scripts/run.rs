@@ -142,6 +142,10 @@ pub(crate) fn locks(
     scratch: &mut Scratch,
 ) -> PartitionIds {
     let state = scratch.resumed.get_or_insert_default();
+    if state.needs_room {
+        // The first attempt has not shown how much it needs.
+        budget::Part::Lua.make_room(usize::MAX);
+    }
     state.located = if is_of_function(spec) {
         Some(locate_function(engine, args.at(1)))
     } else {

@@ -104,9 +104,6 @@ impl Call<'_> {
     #[inline(never)]
     pub(crate) fn handle_under_quota(&mut self, resolved: Resolved, origin: Origin) -> Result<Flow, Error> {
         let spec = resolved.spec;
-        if origin != Origin::Client {
-            self.track_repeatability(resolved);
-        }
         if !spec.flags.has(Flags::WRITE) {
             return self.relay_or_handle(resolved, origin);
         }
