@@ -21,7 +21,7 @@ pub use pool::{Holder, NO_MEMORY, Pool, Reservation, UNCOUNTED_BYTES_MAX};
 pub use process::{
     Growth, Promise, PromiseScope, UNMEASURED_BYTES_MAX, has_room, has_room_to_grow, on_large_allocation,
 };
-pub use room::{can_make_room, ClaimScope, Shortage, claim_pages, make_room, on_shortage, set_reachable_bytes};
+pub use room::{ClaimScope, Shortage, can_make_room, claim_pages, make_room, on_shortage, set_reachable_bytes};
 pub use work::{expect_work, on_long_work};
 
 /// Whether a tenant may have `own` units of a resource, if `free` units remain then. One tenant can take three quarters of

@@ -22,6 +22,8 @@ pub enum Part {
     Pages,
     /// The commands that wait for Redis replicas.
     Backlog,
+    /// The rows that the cursors of aggregations hold.
+    Cursors,
 }
 
 struct Meter {
@@ -36,8 +38,16 @@ static METERS: [Meter; Part::ALL.len()] = [const {
 
 impl Part {
     /// All parts.
-    pub const ALL: [Part; 7] =
-        [Part::Scripts, Part::Lua, Part::Topology, Part::Routes, Part::Uploads, Part::Pages, Part::Backlog];
+    pub const ALL: [Part; 8] = [
+        Part::Scripts,
+        Part::Lua,
+        Part::Topology,
+        Part::Routes,
+        Part::Uploads,
+        Part::Pages,
+        Part::Backlog,
+        Part::Cursors,
+    ];
 
     /// Its name in INFO and in the metrics.
     pub fn name(self) -> &'static str {
@@ -49,6 +59,7 @@ impl Part {
             Part::Uploads => "uploads",
             Part::Pages => "pages",
             Part::Backlog => "backlog",
+            Part::Cursors => "cursors",
         }
     }
 

@@ -3,7 +3,8 @@
 //! A handler that needs a row receives the table through [`Call`](engine::Call).
 
 use crate::{
-    blobs, documents, filters, hashes, hll, hustdb, keys, lists, queues, server, sets, sorted_sets, streams, strings,
+    blobs, documents, filters, hashes, hll, hustdb, keys, lists, queues, search, server, sets, sorted_sets, streams,
+    strings,
 };
 use engine::spec::Spec;
 use engine::table::Table;
@@ -22,6 +23,7 @@ static GROUPS: &[&[&[Spec]]] = &[
     lists::ROWS,
     queues::ROWS,
     scripts::ROWS,
+    search::ROWS,
     server::ROWS,
     sets::ROWS,
     sorted_sets::ROWS,

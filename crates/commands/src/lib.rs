@@ -17,6 +17,7 @@ pub mod keys;
 pub mod lists;
 pub mod queues;
 mod repetition;
+pub mod search;
 pub mod server;
 pub mod sets;
 pub mod sorted_sets;

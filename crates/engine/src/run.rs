@@ -90,10 +90,11 @@ pub fn run_hashed(
         return refused(session, &error, out, scratch);
     }
     let ids = match partitions(engine.keyspace, spec, &args, &hashed.cursor()) {
-        Some(_) if scratch.resumed.as_ref().is_some_and(|state| state.locking == Locking::All) => {
-            engine.keyspace.ids().collect()
-        }
-        Some(ids) => ids,
+        Some(ids) => match scratch.resumed.as_ref().map(|state| state.locking) {
+            Some(Locking::All) => engine.keyspace.ids().collect(),
+            Some(Locking::None) => SmallVec::new(),
+            _ => ids,
+        },
         None if spec.scope == Scope::Script => locks(engine, session, spec, &args, scratch),
         // The receipt of a message needs a partition.
         None if session.receipts.is_some() && spec.flags.has(Flags::PUBSUB) => SmallVec::from_slice(&[PartitionId(0)]),

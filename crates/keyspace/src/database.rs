@@ -16,6 +16,7 @@
 //! | `locations` | where the journal holds the values; spills and promotes them |
 //! | `cold`, `window` | keys that are only in the key files: evicts, loads and scans them |
 //! | `changes`, `writeback` | what the key files lack, and how that is written |
+//! | `indexes` | its parts of the search indexes |
 //! | `saved_access` | the access clocks that a clean restart keeps |
 //! | `pieces`, `conversion` | work on one large value in steps: writing it to a checkpoint, and giving it pages |
 //!
@@ -30,6 +31,7 @@ mod changes;
 mod cold;
 mod conversion;
 mod deadlines;
+mod indexes;
 mod locations;
 mod pieces;
 mod saved_access;
@@ -44,6 +46,7 @@ pub use cold::Lookup;
 pub use conversion::bytes_to_page;
 pub(crate) use conversion::{ConversionStep, STEP_PAGES, evict_all};
 pub use deadlines::{Expiring, has_expired};
+pub use indexes::{Definitions, IndexState, Storage};
 pub(crate) use locations::ImageWriter;
 pub use pieces::PieceLimits;
 pub(crate) use pieces::{Piece, stays_resident};
@@ -91,6 +94,8 @@ pub struct Database {
     conversion: Option<Box<Conversion>>,
     /// Its key files, if it has any.
     filed: Option<Box<Filed>>,
+    /// Its parts of the search indexes, if it has any.
+    indexes: Option<Box<indexes::Indexes>>,
 }
 
 /// What has left memory in a spill or an eviction.
@@ -162,7 +167,7 @@ impl Database {
             // The bodies of jobs become strings in order to spill. The allocator would round those up, which their queue did not.
             return self.index.unrounded_bytes() as u64;
         }
-        self.index.counted_bytes() as u64 + self.cold().map_or(0, Totals::counted_bytes)
+        (self.index.counted_bytes() + self.indexes_bytes()) as u64 + self.cold().map_or(0, Totals::counted_bytes)
     }
 
     /// What its keys take in their present form, in memory or on disk.
@@ -173,6 +178,7 @@ impl Database {
     /// Adds its size to `sizes`, without its resident pages. `db` is its number.
     pub(crate) fn add_sizes(&self, db: u8, sizes: &mut Sizes) {
         sizes.used_bytes += self.index.value_bytes() + self.index.table_bytes() + self.deadlines.len() * DEADLINE_BYTES;
+        sizes.used_bytes += self.indexes_bytes();
         sizes.used_bytes += self.spilled_deadlines.as_ref().map_or(0, |deadlines| deadlines.capacity() * 20);
         let deadline_count = self.deadlines.len() + self.cold().map_or(0, Totals::deadline_count);
         sizes.data_bytes += size::table_bytes(self.entry_count(), deadline_count);

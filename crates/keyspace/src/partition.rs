@@ -18,6 +18,7 @@
 //! | `waiting`, `watching` | blocked commands, and watched keys |
 //! | `release` | how the holder of the lock frees memory |
 //! | `transfer` | how a key gets the pages of another one |
+//! | `indexes` | the definitions of the search indexes |
 //! | `facts` | what a tracer must know beside the effects |
 //! | `repair` | how damaged values and pages are replaced |
 //! | `undo`, `inverse` | how the changes of a transaction are undone |
@@ -36,6 +37,7 @@ mod conversion;
 mod expiry;
 mod facts;
 mod hash;
+mod indexes;
 mod inverse;
 mod job_bodies;
 mod list;
@@ -59,6 +61,7 @@ mod writebacks;
 pub use blobs::Blobs;
 pub use expiry::ExpiredCounts;
 pub use facts::Fact;
+pub use indexes::{IndexRow, is_index_row};
 pub use repair::PagingStep;
 pub use resident_pages::{PageCursor, PageStep};
 pub(crate) use undo::UndoMark;
@@ -99,6 +102,8 @@ pub enum Garbage {
     Value(Box<Value>),
     /// A flushed database.
     Flushed(Box<Flushed>),
+    /// A part of a search index.
+    Index(Box<search::Index>),
 }
 
 impl Garbage {
@@ -106,6 +111,7 @@ impl Garbage {
     pub fn bytes(&self) -> usize {
         match self {
             Garbage::Value(value) => value.bytes(),
+            Garbage::Index(index) => index.bytes(),
             Garbage::Flushed(flushed) => flushed.0.index().value_bytes() + flushed.0.index().table_bytes(),
         }
     }
@@ -131,6 +137,8 @@ pub struct Partition {
     is_undoable: bool,
     /// Whether the keyspace's tracer gets its records.
     pub(crate) is_traced: bool,
+    /// One bit for each physical database that has ever had a search index.
+    indexed_dbs: u16,
     db_map: [u8; DB_COUNT],
     id: PartitionId,
     garbage: Vec<Garbage>,
@@ -205,6 +213,7 @@ impl Partition {
             is_undoable: false,
             undo: UndoLog::default(),
             is_traced: false,
+            indexed_dbs: 0,
             facts: Vec::new(),
             incoming: None,
             transfer_pins: Vec::new(),

@@ -315,6 +315,7 @@ fn replay_locked(
             keyspace.restore_share(partition);
         }
         partition.revealed = partition.revealed.max(end);
+        partition.index_batch(record.head.time);
         partition.note_jobs();
         keyspace.note_blob_file_changes(end, partition.blobs.take_file_changes());
         if partition.has_garbage() {

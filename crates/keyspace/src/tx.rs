@@ -27,6 +27,7 @@
 //! | `taken` | counting the elements that were removed, leased or delivered |
 //! | `transfer` | giving a key the pages of another one |
 //! | `catalog`, `library` | rows and function libraries, in hidden databases |
+//! | `search` | the definitions and the contents of search indexes |
 //! | `moment`, `reserve`, `usage` | the time, and the room that is left in memory, on disk and in a quota |
 //! | `excerpt` | a range of a paged value, for a reply that is sent while it is read |
 //! | `several` | what MULTI and scripts need beyond one command |
@@ -61,6 +62,7 @@ mod queue;
 mod queue_copy;
 pub mod reserve;
 mod room;
+pub mod search;
 mod set;
 mod several;
 mod share;

@@ -372,6 +372,20 @@ impl Host for Server {
         self.main().node.features.is_enabled(node::manifest::Features::SERVICE_ACCOUNTS)
     }
 
+    fn has_search(&self) -> bool {
+        self.node.features.is_enabled(node::manifest::Features::SEARCH)
+    }
+
+    fn search_defaults(&self) -> search::Defaults {
+        const IDS: [SettingId; 3] = [
+            SettingId::of("search-default-dialect"),
+            SettingId::of("search-timeout"),
+            SettingId::of("search-max-search-results"),
+        ];
+        let [dialect, timeout_ms, count_max] = IDS.map(|id| self.settings.number(id).unsigned_abs());
+        search::Defaults { dialect: dialect as u8, timeout_ms, result_count_max: count_max as usize }
+    }
+
     fn has_redis_8(&self) -> bool {
         self.main().node.features.is_enabled(node::manifest::Features::REDIS_8)
     }

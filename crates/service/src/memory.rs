@@ -22,7 +22,8 @@ const CLIENTS: SettingId = SettingId::of("maxmemory-clients");
 /// The lowest `maxmemory-clients`, as in Redis.
 const CLIENTS_BYTES_MIN: u64 = 128 << 10;
 /// The parts that stay, and the divisor of the spare memory that is their limit.
-const FIXED_PARTS: [(Part, u64); 4] = [(Part::Scripts, 6), (Part::Topology, 3), (Part::Routes, 16), (Part::Uploads, 4)];
+const FIXED_PARTS: [(Part, u64); 5] =
+    [(Part::Scripts, 6), (Part::Topology, 3), (Part::Routes, 16), (Part::Uploads, 4), (Part::Cursors, 6)];
 const UPLOADS_BYTES_MAX: u64 = 96 << 20;
 /// The part of the process's overhead that is for memory which no limit counts.
 const UNCOUNTED_BYTES: u64 = 32 << 20;
@@ -371,6 +372,7 @@ pub async fn follow_data(server: Arc<Server>, release_free_memory: fn(bool)) {
         uncounted_min = uncounted_min.min(uncounted);
         set_limits(&server);
         pool.spill_for(0);
+        search::Cursors::of_process().close_idle(server.node.moment().now);
         // Buffers yield to connections, because their limit falls.
         let used_bytes = (env::process::anonymous_bytes() as usize).saturating_sub(pool.bytes());
         server.clients.limit_by_memory(env::cgroup::memory_bytes_max() as usize, used_bytes);

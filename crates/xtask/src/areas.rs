@@ -23,6 +23,7 @@ const AREAS: &[Area] = &[
         crates: &["bloom", "budget", "clients", "commands", "engine", "json", "rdb", "script", "service", "wire"],
         folders: &["resp"],
     },
+    Area { name: "search", crates: &["search"], folders: &["search"] },
     Area { name: "queues", crates: &["api-gearman"], folders: &["queues"] },
     Area { name: "blobs", crates: &["blobs"], folders: &["blobs"] },
     Area { name: "http", crates: &["api-http"], folders: &["http"] },

@@ -3,7 +3,7 @@
 //! ```text
 //! server > api-compat > api-http > api-amqp, api-gearman, api-s3, tools > service
 //! server > ops > cluster > service > clients, datadir > net > config > node
-//! node, routing > sharding > commands > replication > keyspace, rdb, script > values > blobs, gossip, journal, placement > bloom, json, wire > env > base, budget
+//! node, routing > sharding > commands > replication > keyspace, rdb, script > values > blobs, gossip, journal, placement, search > bloom, json, wire > env > base, budget
 //! sim, bench, xtask: may use any crate; none uses them, except tests, which may use sim
 //! ```
 //!
@@ -34,7 +34,7 @@ const ROWS: &[&[&str]] = &[
     &["replication"],
     &["keyspace", "rdb", "script"],
     &["values"],
-    &["blobs", "gossip", "journal", "placement"],
+    &["blobs", "gossip", "journal", "placement", "search"],
     &["bloom", "json", "wire"],
     &["env"],
     &["base", "budget"],
@@ -63,6 +63,7 @@ const UNKNOWN: &[(&str, &[&str])] = &[
     ("gossip", &["wire", "env", "tokio", "hyper", "socket2", "rustix"]),
     ("placement", &["wire", "env", "tokio", "hyper", "socket2", "rustix"]),
     ("journal", &["wire", "tokio", "hyper", "socket2", "rustix"]),
+    ("search", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("bloom", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("json", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("wire", &["env", "tokio", "hyper", "socket2", "rustix"]),

@@ -50,6 +50,27 @@ pub(super) const SETTINGS: &[Setting] = &[
         ..DATA
     },
     Setting {
+        name: "search-default-dialect",
+        kind: Kind::Integer { min: 1, max: 4 },
+        default: "1",
+        summary: "Dialect of a query that names none",
+        ..DATA
+    },
+    Setting {
+        name: "search-max-search-results",
+        kind: Kind::Integer { min: 1, max: i64::MAX },
+        default: "1000000",
+        summary: "Most results up to the end of a page of FT.SEARCH, and most neighbours in KNN",
+        ..DATA
+    },
+    Setting {
+        name: "search-timeout",
+        kind: Kind::Integer { min: 0, max: i64::MAX },
+        default: "10000",
+        summary: "Milliseconds after which a search fails, unless it has a TIMEOUT; 0 is no limit",
+        ..DATA
+    },
+    Setting {
         name: "stream-idmp-duration",
         kind: Kind::Integer { min: 1, max: 86_400 },
         default: "100",

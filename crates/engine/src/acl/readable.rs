@@ -7,6 +7,7 @@ use crate::context::call::Call;
 use crate::context::resolve::resolve_internal;
 use crate::context::session::Session;
 use crate::context::table::Resolved;
+use crate::context::touches::KeyUse;
 use crate::formats::vhosts::pattern_matches;
 use base::DbId;
 use base::glob::{Case, glob_matches};
@@ -65,6 +66,22 @@ impl ReadableKeys {
             ReadableKeys::All => true,
             ReadableKeys::Matching(globs) => globs.iter().any(|glob| matches(glob)),
         }
+    }
+}
+
+impl Call<'_> {
+    /// Whether the user may use every key with this prefix in this way, in the running command.
+    pub fn may_use_prefix(&self, prefix: &[u8], key_use: KeyUse) -> bool {
+        if !self.session.user.is_limited() {
+            return true;
+        }
+        let Ok(resolved) = resolve_internal(self.table, &self.args) else { return false };
+        let ends_with_star = |glob: &[u8]| token_ends(glob).any(|end| end + 1 == glob.len()) && glob.ends_with(b"*");
+        let covers = |glob: &[u8]| glob == b"*" || (ends_with_star(glob) && pattern_matches(glob, prefix));
+        let user = self.session.user.user();
+        let mut selectors =
+            user.selectors().filter(|one| check_selector(one, resolved, &self.args, self.session.db).is_ok());
+        selectors.any(|selector| selector.patterns(key_use).any(covers))
     }
 }
 

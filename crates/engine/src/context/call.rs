@@ -190,6 +190,12 @@ impl<'c> Call<'c> {
         Error::Spilled
     }
 
+    /// Stops a command that has changed nothing. It runs again without locks.
+    pub fn retry_without_locks(&mut self) -> Error {
+        self.state().locking = Locking::None;
+        Error::Spilled
+    }
+
     /// Number of arguments, the name included.
     #[inline]
     pub fn arg_count(&self) -> usize {

@@ -5,7 +5,7 @@
 use crate::context::spec::Spec;
 use crate::types::attributes::{Flags, Group};
 
-const NAMES: [&str; 25] = [
+const NAMES: [&str; 26] = [
     "keyspace",
     "read",
     "write",
@@ -31,6 +31,7 @@ const NAMES: [&str; 25] = [
     "blob",
     "json",
     "bloom",
+    "search",
 ];
 
 /// A set of categories: one bit for each, in the order of the names.

@@ -221,6 +221,16 @@ pub trait Host: UndoMemory + Send + Sync {
         true
     }
 
+    /// Whether the feature `search` is enabled.
+    fn has_search(&self) -> bool {
+        true
+    }
+
+    /// The settings for searches.
+    fn search_defaults(&self) -> search::Defaults {
+        search::Defaults::STANDARD
+    }
+
     /// Whether the feature `redis-8` is enabled.
     fn has_redis_8(&self) -> bool {
         true

@@ -1,4 +1,4 @@
-//! JSON documents and Bloom filters are built in. Redis has them as modules, and clients look for those by name.
+//! JSON documents, Bloom filters and search are built in. Redis has them as modules, and clients look for those by name.
 
 use crate::context::host::Host;
 use crate::types::attributes::Group;
@@ -7,8 +7,8 @@ use keyspace::Kind;
 use wire::reply::Reply;
 
 /// The name of each module, and its commands.
-pub const MODULES: [(&str, Group); 2] = [("ReJSON", Group::Json), ("bf", Group::Bloom)];
-/// The version of both in Redis 8.0.0.
+pub const MODULES: [(&str, Group); 3] = [("ReJSON", Group::Json), ("bf", Group::Bloom), ("search", Group::Search)];
+/// The version of each in Redis 8.0.0.
 pub const MODULE_VERSION: i64 = 80000;
 
 /// Whether a key of this type may be created.

@@ -21,6 +21,8 @@ pub(crate) enum Locking {
     Named,
     /// Those of a script's declared keys, and others when it uses them.
     Late,
+    /// None, for a stage in which a search locks one partition at a time.
+    None,
     /// All, because a key that its arguments do not name may be in use.
     All,
 }

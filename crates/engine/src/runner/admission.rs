@@ -15,7 +15,7 @@ use crate::context::touches::Dbs;
 use crate::context::transaction::Transaction;
 use crate::runner::across::{Method, ensure_no_queue, has_script, keys_to_copy, measure_copies};
 use crate::script_cache::located::Located;
-use crate::types::attributes::{Flags, Keys, Scope};
+use crate::types::attributes::{Flags, Group, Keys, Scope};
 use crate::types::error::Error;
 use crate::types::outcome::Retry;
 use crate::types::route::Dispatch;
@@ -96,6 +96,8 @@ struct Access<F> {
     flags: Flags,
     /// One is a script that may use undeclared keys.
     may_use_undeclared: bool,
+    /// It is a search, which must see every acknowledged transaction.
+    is_search: bool,
     /// Returns the keys that they name, or their slots.
     keys: F,
 }
@@ -105,7 +107,7 @@ struct Access<F> {
 fn ensure_served(
     keyspace: &Keyspace,
     (footprint, expected): (&Footprint, Option<Share>),
-    Access { flags, may_use_undeclared, keys }: Access<impl Fn() -> KeySet>,
+    Access { flags, may_use_undeclared, is_search, keys }: Access<impl Fn() -> KeySet>,
 ) -> Result<(), Retry> {
     let (locks, share) = (&keyspace.key_locks, keyspace.share());
     if !footprint.is_within(share, expected) {
@@ -117,7 +119,7 @@ fn ensure_served(
     let only_slot = footprint.slots.filter(|(low, high)| low == high).map(|(slot, _)| slot);
     // In a spread database, a script stays in its slot, and a read of the whole database is atomic only within each shard.
     let is_wide = if share.is_spread {
-        flags.is_held() && (footprint.is_whole_db || footprint.is_everywhere)
+        (flags.is_held() || is_search) && (footprint.is_whole_db || footprint.is_everywhere)
     } else {
         may_use_undeclared || footprint.names_no_keys()
     };
@@ -160,7 +162,8 @@ impl Call<'_> {
                 count_reordered(self.host, keyspace.trials(), self.session, self.footprint);
             }
         }
-        let access = Access { flags: spec.flags, may_use_undeclared, keys: || key_set_of(&command) };
+        let is_search = spec.group == Group::Search;
+        let access = Access { flags: spec.flags, may_use_undeclared, is_search, keys: || key_set_of(&command) };
         ensure_served(keyspace, (&self.footprint, self.session.expected_share), access)
     }
 
@@ -184,7 +187,8 @@ impl Call<'_> {
             only_slot.inspect(|(slot, _)| keys.add_slot(*slot));
             keys
         };
-        let access = Access { flags: queued.flags(), may_use_undeclared: has_script(&commands), keys };
+        let access =
+            Access { flags: queued.flags(), may_use_undeclared: has_script(&commands), is_search: false, keys };
         ensure_served(keyspace, (&self.footprint, None), access)
     }
 }

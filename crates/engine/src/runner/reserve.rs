@@ -17,7 +17,7 @@ pub(crate) const LARGE_BYTES: usize = 16 << 10;
 
 /// The commands and subcommands that write only if they remove data, beside those of [`only_deletes`].
 const REMOVALS: &str = "ack blmpop blpop brpop bypass bzmpop bzpopmax bzpopmin cut delconfig delconsumer delete delversion destroy \
-                        flush getdel hgetdel json.arrpop json.arrtrim json.clear lmpop lpop migrate purge rpop spop undeclare \
+                        flush ft.drop ft.dropindex getdel hgetdel json.arrpop json.arrtrim json.clear lmpop lpop migrate purge rpop spop undeclare \
                         zmpop zpopmax zpopmin";
 
 /// The right of a command that writes to the reserve of a full disk.

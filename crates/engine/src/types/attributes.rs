@@ -372,6 +372,8 @@ pub enum Group {
     Json,
     /// Bloom filters.
     Bloom,
+    /// Search indexes.
+    Search,
     /// Queues of jobs.
     Queue,
     /// Blobs.
@@ -403,6 +405,7 @@ impl Group {
             Group::Stream => "stream",
             Group::Json => "json",
             Group::Bloom => "bf",
+            Group::Search => "search",
             Group::Queue => "queue",
             Group::Blob => "blob",
             Group::Geo => "geo",

@@ -135,6 +135,17 @@ impl From<json::Error> for Error {
     }
 }
 
+impl From<search::Error> for Error {
+    fn from(error: search::Error) -> Error {
+        match error {
+            search::Error::Unreadable => Error::Unreadable,
+            search::Error::NoMemory => refuse!(Memory: "{error}"),
+            search::Error::TimedOut => refuse!(Stopped: "{error}"),
+            search::Error::At { .. } | search::Error::Invalid(_) | search::Error::Unsupported(_) => refuse!("{error}"),
+        }
+    }
+}
+
 impl From<Shortage> for Error {
     fn from(shortage: Shortage) -> Error {
         match shortage {

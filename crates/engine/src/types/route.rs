@@ -152,6 +152,13 @@ pub enum Merge {
     Prefixes,
     /// The totals and the tables of HUSTDB TABLES.
     Tables,
+    /// The results of a command on a search index; see [`search::shards`].
+    Search(search::Verb),
+    /// No shard is asked, because the node that has merged an aggregation has its cursor.
+    Cursor {
+        /// The command reads the cursor, instead of deleting it.
+        is_read: bool,
+    },
 }
 
 /// The cursor of a command that iterates over a database. The command replies with the next cursor and an array.

@@ -59,6 +59,17 @@ impl Path {
         self.segments.iter().all(Segment::is_singular)
     }
 
+    /// If it selects just one member of the root by name, the stored text of that name.
+    pub fn member_name(&self) -> Option<&[u8]> {
+        match &self.segments[..] {
+            [Segment { is_descendant: false, selectors }] => match &selectors[..] {
+                [Selector::Name(name)] => Some(name),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
     /// The values that it selects. Their total size is at most [`RESULT_BYTES_MAX`].
     ///
     /// # Errors

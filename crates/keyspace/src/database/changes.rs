@@ -184,9 +184,9 @@ impl Database {
         self.note_stale(hash_bytes(key), key);
     }
 
-    /// Gives up the files, and with them the cold keys.
+    /// Gives up the files, and with them the cold keys. Its search indexes must be built again.
     pub(crate) fn drop_key_files(&mut self) {
-        self.filed = None;
+        (self.filed, self.indexes) = (None, None);
     }
 
     /// Lets go of the files of a flushed database, so that they can be removed before its memory is freed.

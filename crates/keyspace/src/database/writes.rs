@@ -45,6 +45,7 @@ impl Database {
         expires: Option<TimeMs>,
         stamp: &Stamp,
     ) -> (Place, Put) {
+        self.note_written(key);
         let hash = hash_bytes(key);
         let meta = Meta {
             version: stamp.version,
@@ -86,6 +87,7 @@ impl Database {
 
     /// Deletes the key at `place`, also from the key files: the next writeback writes a marker. Returns its value if that was boxed.
     pub(crate) fn delete(&mut self, hash: u64, key: &[u8], place: Place) -> Option<Box<Value>> {
+        self.note_written(key);
         self.note_stale(hash, key);
         self.take(hash, place)
     }
@@ -154,6 +156,7 @@ impl Database {
 
     /// Gives `key` the metadata that it had before a change in place, after that was undone.
     pub(crate) fn restore_meta(&mut self, key: &[u8], meta: &Meta, image_bytes: u32) {
+        self.note_written(key);
         let hash = hash_bytes(key);
         let place = self.index.find(hash, key).expect("the later steps were undone");
         self.forget_location(place);
@@ -167,6 +170,7 @@ impl Database {
 
     /// Sets the entry's version to the batch's, and increments its revision once for each batch.
     pub(crate) fn mark(&mut self, place: Place, stamp: &Stamp) {
+        self.note_written_at(place);
         let index = &mut self.index;
         let marked = index.stamp(place, |entry| {
             if entry.version() == stamp.version {

@@ -10,7 +10,7 @@
 //! Invariant: libraries and catalog rows are not rolled back, because the server acts on them before the commit.
 
 use super::Tx;
-use crate::partition::UndoMark;
+use crate::partition::{UndoMark, is_index_row};
 use base::{PartitionId, Reader};
 use values::databases::{CATALOG_DB, LIBRARY_DB, LIBRARY_PARTITION};
 use values::effect::Effect;
@@ -47,8 +47,8 @@ fn lasting_effects(effects: &[u8]) -> Vec<u8> {
     let (mut reader, mut lasting) = (Reader::new(effects), Vec::new());
     while !reader.is_empty() {
         let rest = reader.rest();
-        let (db, _) = Effect::decode(&mut reader).expect("an effect made here decodes");
-        if matches!(db, LIBRARY_DB | CATALOG_DB) {
+        let (db, effect) = Effect::decode(&mut reader).expect("an effect made here decodes");
+        if db == CATALOG_DB || (db == LIBRARY_DB && !effect.key().is_some_and(is_index_row)) {
             lasting.extend_from_slice(&rest[..rest.len() - reader.rest().len()]);
         }
     }

@@ -198,7 +198,7 @@ impl Tx<'_> {
         }));
         let appended = append_or_stop(self.journal, &head, &body);
         for part in self.parts.changed_mut() {
-            part.finish(appended, body.len());
+            part.finish(appended, body.len(), self.expiry_cutoff);
         }
     }
 

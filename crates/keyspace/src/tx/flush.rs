@@ -84,6 +84,7 @@ impl Tx<'_> {
     pub fn flush_db_except(&mut self, kept: &BTreeSet<Vec<u8>>, is_final: bool) {
         self.ensure_all();
         self.flushes = true;
+        self.delete_index_rows();
         let keeping = self.parts_of(kept);
         let mut costs = self.costs_of_keeping(&keeping, is_final);
         costs.retain(|_, cost| cost.copy_bytes.is_some());

@@ -9,6 +9,7 @@
 //! Invariant: [`LIBRARY_DB`] holds strings only, and none of them expires.
 
 use crate::index::entry::{EntryRef, Stored};
+use crate::partition::is_index_row;
 use crate::record::fetch::{self, Spilled};
 use crate::shard::Keyspace;
 use crate::tx::Tx;
@@ -40,8 +41,10 @@ pub fn libraries(keyspace: &Keyspace, journal: &Journal) -> Result<Vec<StoredLib
     let partition = keyspace.lock(LIBRARY_PARTITION);
     let mut found = Vec::new();
     partition.index(LIBRARY_DB).each(|entry| {
-        let code = read_string(journal, LIBRARY_DB, &entry);
-        found.push(code.map(|code| StoredLibrary { name: entry.key().to_vec(), code }));
+        if !is_index_row(entry.key()) {
+            let code = read_string(journal, LIBRARY_DB, &entry);
+            found.push(code.map(|code| StoredLibrary { name: entry.key().to_vec(), code }));
+        }
     });
     found.into_iter().collect()
 }
@@ -76,7 +79,20 @@ impl Tx<'_> {
 
     /// Removes all libraries.
     pub fn flush_libraries(&mut self) {
-        self.change_library(|out| effect::put_flush(out, LIBRARY_DB));
+        // A flush would also remove the definitions of the search indexes, even those that an abort restores.
+        for name in self.library_names(|name| !is_index_row(name)) {
+            self.delete_library(&name);
+        }
+    }
+
+    /// The wanted names in [`LIBRARY_DB`], sorted.
+    pub(super) fn library_names(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
+        let mut names = Vec::new();
+        self.library_partition()
+            .index(LIBRARY_DB)
+            .each(|entry| names.extend(is_wanted(entry.key()).then(|| entry.key().to_vec())));
+        names.sort_unstable();
+        names
     }
 }
 

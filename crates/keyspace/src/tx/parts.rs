@@ -107,12 +107,13 @@ impl<'a> Part<'a> {
             None => append_or_stop(journal, &head, &self.effects),
             Some(value) => append_detached_or_stop(journal, &head, &self.effects, value),
         };
-        self.finish(appended, self.effects.len());
+        self.finish(appended, self.effects.len(), time);
     }
 
     /// Advances the version and sets the locations, after the changes were appended in a record of this size.
     #[inline]
-    pub(super) fn finish(&mut self, appended: Appended, body_bytes: usize) {
+    pub(super) fn finish(&mut self, appended: Appended, body_bytes: usize, time: TimeMs) {
+        self.guard.index_batch(time);
         let version = self.guard.version().next();
         self.guard.set_version(version);
         self.guard.revealed = appended.end;

@@ -99,6 +99,8 @@ negotiated_features! {
     SERVICE_ACCOUNTS = 31, "service-accounts";
     /// A primary refuses writes if it is demoted, or finds a fence in its archive. A single node's versions may have any raise.
     FENCES = 32, "fences";
+    /// The database of the libraries may have the definitions and aliases of search indexes.
+    SEARCH = 33, "search";
 }
 
 const _: () = assert!(

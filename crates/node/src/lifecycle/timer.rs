@@ -1,4 +1,4 @@
-//! The timer: removes expired keys, enforces the memory limit, and follows the system clock.
+//! The timer: removes expired keys, enforces the memory limit, builds search indexes, and follows the system clock.
 //!
 //! A turn locks every partition several times. A node can have many replicas, so an idle one skips most turns.
 //!
@@ -6,6 +6,7 @@
 
 use crate::directory::manifest::Features;
 use crate::maintenance::expiry::IDLE_AFTER;
+use crate::maintenance::indexes::Builder;
 use crate::node::Node;
 use crate::node::member::Cluster;
 use crate::pool::Next;
@@ -28,6 +29,7 @@ pub(crate) struct Timer {
     expired_ns: u64,
     expiry_due_ns: u64,
     count_due_ns: u64,
+    indexes: Builder,
 }
 
 impl Timer {
@@ -57,6 +59,10 @@ impl Timer {
             node.memory_turn();
             node.record_used_features();
             node.clock_turn();
+            if self.indexes.turn(node) {
+                self.active_until_ns = now_ns + IDLE_AFTER.as_nanos() as u64;
+                return Next::after(Duration::ZERO);
+            }
         }
         let pause = if now_ns < self.active_until_ns { node.memory_pause() } else { PERIODS[0] };
         let pause = pause.min(Duration::from_nanos(self.expiry_due_ns.saturating_sub(env::monotonic_ns())));

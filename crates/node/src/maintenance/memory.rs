@@ -40,7 +40,7 @@ pub(crate) fn excess_over(bytes_max: u64, bytes: u64) -> u64 {
 }
 
 /// Whether `bytes` exceed a limit by more than a tenth.
-fn is_far_over(bytes_max: u64, bytes: u64) -> bool {
+pub(crate) fn is_far_over(bytes_max: u64, bytes: u64) -> bool {
     bytes_max / 10 < excess_over(bytes_max, bytes)
 }
 

@@ -13,6 +13,7 @@
 //! | `paging.rs`, `cold_keys.rs` | decide when pages and keys leave memory |
 //! | `fetch.rs` | reads spilled values back into memory |
 //! | `expiry.rs`, `dead_letters.rs` | remove expired keys and fields; move dead jobs |
+//! | `indexes.rs` | builds search indexes, and discards those that do not fit |
 //! | `blobs.rs` | keeps the blob files consistent with their names |
 //! | `scrub.rs`, `journal_scrub.rs` | verify blob files, segments and checkpoints once in 30 days |
 //! | `repair.rs` | repairs damaged values, pages and batches |
@@ -30,6 +31,7 @@ pub(crate) mod copies;
 mod dead_letters;
 pub mod expiry;
 pub mod fetch;
+pub(crate) mod indexes;
 mod journal_scrub;
 pub mod key_files;
 pub mod memory;

@@ -260,6 +260,8 @@ impl<'t> Translation<'t, '_> {
 
     fn repeat_on_libraries(&mut self, effect: &Effect<'_>) {
         match effect {
+            // A replica need not have a search module.
+            _ if effect.key().is_some_and(keyspace::partition::is_index_row) => {}
             Effect::PutString { key, value, .. } if !self.dialect.version.loads_library(value) => {
                 self.script.is_partial = true;
                 self.script.add(&[b"FUNCTION", b"DELETE", key]);

@@ -20,6 +20,7 @@
 //! | `route/mixed.rs` | its transactions that also act on the connection |
 //! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
+//! | `route/search.rs` | searches in a spread database |
 //! | `route/across/` | transactions over several slots, or with blobs |
 //! | `route/streams.rs` | resolves the `$` of XREAD once |
 //! | `route/messages.rs` | sharded Pub/Sub and broadcast tracking |
@@ -47,7 +48,7 @@ use base::DbId;
 use clients::sent_writes::SentWrite;
 use engine::footprint::{Footprint, keys_of};
 use engine::placement::Placement;
-use engine::route::{Data, Dispatch, State};
+use engine::route::{Data, Dispatch, Merge, State};
 use engine::run::{self, Moment, Resolved};
 use engine::session::{PipelineWrites, ReplyMode};
 use engine::{Error, Flags, Flow, Group, Scope};
@@ -68,6 +69,7 @@ mod replies;
 mod requests;
 mod revocation;
 mod scripts;
+mod search;
 mod several;
 mod streams;
 mod transaction;
@@ -381,6 +383,10 @@ impl Dispatcher<'_> {
                 Plan::Main => return Ok(None),
                 Plan::Refused(error) => return Ok(Some(self.error_reply(args, &error))),
                 Plan::Divided(db) => return self.divide(db, resolved, args).await.map(Some),
+                Plan::Each(db, Merge::Search(verb)) => {
+                    return Box::pin(self.search(db, verb, resolved, args)).await.map(Some);
+                }
+                Plan::Each(_, Merge::Cursor { is_read }) => return Ok(Some(self.use_cursor(is_read, args))),
                 Plan::Each(db, merge) => return self.ask_each(db, merge, resolved, args).await.map(Some),
                 Plan::Scan(db, cursor) => return self.scan(db, cursor, resolved, args).await.map(Some),
                 Plan::Items(db) => return self.list_items(db, resolved, args).await.map(Some),

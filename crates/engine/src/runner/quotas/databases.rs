@@ -76,6 +76,21 @@ impl Call<'_> {
         self.mode.checks().quota && !self.session.ignores_database_quota
     }
 
+    /// Checks a command whose data grows after it has ended, as that of a new search index does.
+    ///
+    /// # Errors
+    /// The selected database has reached its quota.
+    pub fn ensure_below_quota(&self) -> Result<(), Error> {
+        let (quotas, db) = (self.host.users().quotas(), self.tx.db());
+        let is_reached =
+            |quota: DatabaseQuota| !quota.evicts && self.tx.exceeds_usage(quotas.database_bits(), db, quota.limit);
+        let is_full = self.is_under_quota() && quotas.of_database(db).is_some_and(is_reached);
+        match is_full.then(|| quotas.find(QuotaKind::DatabaseBytes, db.0.to_string().as_bytes())).flatten() {
+            Some(refusing) => Err(Error::Limit(Limit::Quota, refusing.refuse().reply().to_owned().into())),
+            None => Ok(()),
+        }
+    }
+
     /// Lets the following commands use the largest overdraft. The caller commits them only if their transaction takes an element, here or
     /// in another shard.
     pub fn judge_as_worker(&mut self) {

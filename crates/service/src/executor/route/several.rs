@@ -42,15 +42,43 @@ impl Dispatcher<'_> {
         resolved: &Resolved,
         args: &Args<'_>,
     ) -> Result<Vec<u8>, End> {
-        let (mut retries, flags) = (Retries::new(self.executor), resolved.spec.flags);
-        let (limit, is_wait) = (self.executor.limit(), resolved.spec.route.dispatch == Dispatch::WrittenShards);
-        let is_optional = matches!(merge, Merge::Reachable | Merge::Any);
-        let is_read = matches!(merge, Merge::Sum | Merge::Joined | Merge::Random);
         let mut words: Vec<&[u8]> = args.iter().skip(1).collect();
         if merge == Merge::Prefixes && args.count().is_multiple_of(2) {
             // A prefix that is small in one shard can be large in the sum.
             words.extend([b"COUNT".as_slice(), b"1000000"]);
         }
+        let (values, sources) = match self.call_shards(db, merge, resolved, args, words).await? {
+            Ok(replies) => replies,
+            Err(refusal) => return Ok(refusal),
+        };
+        if merge == Merge::Random && values.iter().all(|value| matches!(value, Value::Bulk(_) | Value::Null)) {
+            let shards = self.executor.server.router().view().map_or_else(Vec::new, |view| view.shards);
+            let key_count =
+                |number| shards.iter().find(|shard| shard.number == number).and_then(|shard| shard.key_count);
+            let replies = values.into_iter().zip(sources.into_iter().map(|shard| key_count(shard).unwrap_or(0)));
+            return Ok(self.encode(&choose_random_key(replies.collect(), self.executor.server.node.random())));
+        }
+        let mut merged = merge_replies(merge, values, self.executor.server.node.random());
+        if let (Merge::Prefixes, Value::Array(rows)) = (merge, &mut merged) {
+            rows.truncate(shown_prefix_count(args));
+        }
+        Ok(self.encode(&merged))
+    }
+
+    /// Sends a command with these `words` to each shard. Returns their replies and their numbers, or the reply for the client if one has
+    /// not answered.
+    pub(super) async fn call_shards(
+        &mut self,
+        db: Option<DbId>,
+        merge: Merge,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        mut words: Vec<&[u8]>,
+    ) -> Result<Result<(Vec<Value>, Vec<u32>), Vec<u8>>, End> {
+        let (mut retries, flags) = (Retries::new(self.executor), resolved.spec.flags);
+        let (limit, is_wait) = (self.executor.limit(), resolved.spec.route.dispatch == Dispatch::WrittenShards);
+        let is_optional = matches!(merge, Merge::Reachable | Merge::Any);
+        let is_read = matches!(merge, Merge::Sum | Merge::Joined | Merge::Random);
         // Of the commands that write nothing, a repetition does no harm.
         let repeats = if flags.has(Flags::WRITE) { flags } else { Flags::READONLY };
         let (mut covered, mut values, mut missing): (Vec<Share>, _, _) = (Vec::new(), Vec::new(), Vec::new());
@@ -82,7 +110,7 @@ impl Dispatcher<'_> {
                     words.fill(b"0");
                     continue;
                 }
-                Err(how) => return Ok(self.unblocked_reply(how)),
+                Err(how) => return Ok(Err(self.unblocked_reply(how))),
             };
             let mut refused = Vec::new();
             for (called, (shard, share)) in called.into_iter().zip(open) {
@@ -129,20 +157,9 @@ impl Dispatcher<'_> {
             } else {
                 ""
             };
-            return Ok(self.error_reply(args, &engine::refuse!("{}{others}{rest}", error.reply())));
+            return Ok(Err(self.error_reply(args, &engine::refuse!("{}{others}{rest}", error.reply()))));
         }
-        if merge == Merge::Random && values.iter().all(|value| matches!(value, Value::Bulk(_) | Value::Null)) {
-            let shards = self.executor.server.router().view().map_or_else(Vec::new, |view| view.shards);
-            let key_count =
-                |number| shards.iter().find(|shard| shard.number == number).and_then(|shard| shard.key_count);
-            let replies = values.into_iter().zip(sources.into_iter().map(|shard| key_count(shard).unwrap_or(0)));
-            return Ok(self.encode(&choose_random_key(replies.collect(), self.executor.server.node.random())));
-        }
-        let mut merged = merge_replies(merge, values, self.executor.server.node.random());
-        if let (Merge::Prefixes, Value::Array(rows)) = (merge, &mut merged) {
-            rows.truncate(shown_prefix_count(args));
-        }
-        Ok(self.encode(&merged))
+        Ok(Ok((values, sources)))
     }
 
     /// Takes a shard's reply to WAIT or WAITAOF. Writes that a majority has no longer depend on their leader.

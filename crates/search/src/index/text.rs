@@ -1,0 +1,192 @@
+//! The words of all `TEXT` fields of an index.
+//!
+//! ```text
+//! words    word ─► a posting for each document: its frequency, and the fields that have it
+//! stems    stem ─► the words with this stem, except the stem itself
+//! tokens   document ─► MARK | field, word, word …, MARK | field, word …
+//! ```
+//! The postings have no positions. A phrase is looked for in the tokens of the documents that have all its words.
+
+use super::containers::{Renumbering, Slices, append, bytes_of};
+use super::terms::Terms;
+use crate::definition::{Definition, Field, FieldType, Flag, TextFields};
+use crate::text::each_word;
+
+/// A token with this bit begins a value. Its other bits are the number of the field.
+const MARK: u32 = 1 << 31;
+/// Frequencies count in such parts of 1, because the weight of a field need not be whole. Their sums are exact, so the order
+/// of the additions changes no score.
+pub(crate) const FREQUENCY_PARTS: f64 = 20.0;
+/// The fields from this one on share a bit in a posting.
+const SHARED_BIT: u32 = u16::BITS - 1;
+/// The positions between two values of one field, as in Redis.
+const VALUE_GAP: u32 = 100;
+
+/// The occurrences of a word in a document.
+#[derive(Clone, Copy)]
+pub(crate) struct Posting {
+    pub document: u32,
+    /// Each occurrence counts with the weight of its field.
+    pub frequency_parts: u16,
+    fields: u16,
+}
+
+/// The fields in which a word is searched.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FieldFilter {
+    pub fields: TextFields,
+    /// The bits of a posting that prove a match, and those that allow one.
+    certain: u16,
+    possible: u16,
+}
+
+impl FieldFilter {
+    /// A filter for some of `all` fields.
+    pub fn new(fields: TextFields, all: TextFields) -> FieldFilter {
+        let own = fields as u16 & !(1 << SHARED_BIT);
+        let has_any = fields >> SHARED_BIT != 0;
+        let has_all = has_any && fields >> SHARED_BIT == all >> SHARED_BIT;
+        FieldFilter {
+            fields,
+            certain: own | u16::from(has_all) << SHARED_BIT,
+            possible: own | u16::from(has_any) << SHARED_BIT,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Length {
+    /// The sum of the frequencies, and the highest one, both in parts.
+    sum_parts: u32,
+    highest_parts: u16,
+}
+
+/// The words of all `TEXT` fields.
+#[derive(Default)]
+pub(crate) struct Text {
+    pub words: Terms<Posting>,
+    pub stems: Terms<u32>,
+    tokens: Slices<u32>,
+    lengths: Vec<Length>,
+    /// The length of the document that is being added.
+    next_length: Length,
+    /// The sum of the lengths of the live documents.
+    pub sum_parts: u64,
+}
+
+impl Text {
+    /// Adds a value of the next document.
+    pub(super) fn add(&mut self, definition: &Definition, field: &Field, document: u32, value: &[u8]) {
+        let FieldType::Text { number, weight } = field.kind else { unreachable!("only a TEXT field has words") };
+        let frequency_parts = (weight * FREQUENCY_PARTS).round() as u16;
+        let posting = Posting { document, frequency_parts, fields: 1 << u32::from(number).min(SHARED_BIT) };
+        self.tokens.extend_next(&[MARK | u32::from(number)]);
+        if value.is_empty() && field.has(Flag::IndexEmpty) {
+            self.add_word(definition, b"", posting);
+        }
+        each_word(value, |word, _| {
+            if !definition.stopwords.contains(word) {
+                self.add_word(definition, word, posting);
+            }
+        });
+    }
+
+    fn add_word(&mut self, definition: &Definition, word: &[u8], posting: Posting) {
+        let known_count = self.words.count();
+        let mut total_parts = posting.frequency_parts;
+        let id = self.words.add(word, posting, |last| {
+            let is_same = last.document == posting.document;
+            if is_same {
+                total_parts = last.frequency_parts.saturating_add(posting.frequency_parts);
+                *last = Posting { frequency_parts: total_parts, fields: last.fields | posting.fields, ..posting };
+            }
+            is_same
+        });
+        assert!(id < MARK, "a partition has no memory for so many words");
+        if id == known_count
+            && let stem = definition.language.stem(word)
+            && *stem != *word
+        {
+            self.stems.add(&stem, id, |_| false);
+        }
+        self.tokens.extend_next(&[id]);
+        self.next_length.sum_parts = self.next_length.sum_parts.saturating_add(posting.frequency_parts.into());
+        self.next_length.highest_parts = self.next_length.highest_parts.max(total_parts);
+    }
+
+    pub(super) fn end_document(&mut self) {
+        self.tokens.end_next();
+        self.sum_parts += u64::from(self.next_length.sum_parts);
+        append(&mut self.lengths, &[std::mem::take(&mut self.next_length)]);
+    }
+
+    /// Subtracts a document that was just hidden from the total length.
+    pub(super) fn hide(&mut self, document: u32) {
+        self.sum_parts -= u64::from(self.lengths[document as usize].sum_parts);
+    }
+
+    /// The sum of the frequencies in a document.
+    #[inline]
+    pub fn length(&self, document: u32) -> f64 {
+        f64::from(self.lengths[document as usize].sum_parts) / FREQUENCY_PARTS
+    }
+
+    pub fn highest_frequency(&self, document: u32) -> f64 {
+        f64::from(self.lengths[document as usize].highest_parts) / FREQUENCY_PARTS
+    }
+
+    /// Whether a posting of the word `id` is in one of the fields.
+    #[inline]
+    pub fn is_in_fields(&self, id: u32, posting: Posting, filter: &FieldFilter) -> bool {
+        posting.fields & filter.certain != 0
+            || (posting.fields & filter.possible != 0
+                && self
+                    .occurrences(posting.document)
+                    .any(|(word, field, _)| word == id && filter.fields >> field & 1 == 1))
+    }
+
+    pub fn token_count(&self, document: u32) -> usize {
+        self.tokens.get(document as usize).len()
+    }
+
+    /// The words of a document, each with its field and its position.
+    pub fn occurrences(&self, document: u32) -> impl Iterator<Item = (u32, u32, u32)> {
+        let mut field = None;
+        let mut position = 0u32;
+        self.tokens.get(document as usize).iter().filter_map(move |token| {
+            if token & MARK != 0 {
+                let is_same_field = field.replace(token & !MARK) == Some(token & !MARK);
+                position = position.saturating_add(if is_same_field { VALUE_GAP } else { 0 });
+                return None;
+            }
+            position = position.saturating_add(1);
+            Some((*token, field?, position))
+        })
+    }
+
+    /// Whether one value in these fields of a document has these words in a row.
+    pub fn has_phrase(&self, document: u32, ids: &[u32], fields: TextFields) -> bool {
+        let tokens = self.tokens.get(document as usize);
+        let is_in_fields = |at: usize| {
+            tokens[..at].iter().rfind(|token| **token & MARK != 0).is_some_and(|mark| fields >> (mark & !MARK) & 1 == 1)
+        };
+        let is_start =
+            |(at, token): (usize, &u32)| *token == ids[0] && tokens[at..].starts_with(ids) && is_in_fields(at);
+        tokens.iter().enumerate().any(is_start)
+    }
+
+    pub(super) fn compact(&mut self, documents: &Renumbering) {
+        let words =
+            self.words.compact(|posting| Some(Posting { document: documents.of(posting.document)?, ..posting }));
+        self.stems.compact(|word| words.of(word));
+        self.tokens = self.tokens.selected(documents.kept());
+        for token in self.tokens.items_mut().iter_mut().filter(|token| **token & MARK == 0) {
+            *token = words.of(*token).expect("a word of a live document has a posting");
+        }
+        self.lengths = documents.kept().map(|document| self.lengths[document]).collect();
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Text>() + self.words.bytes() + self.stems.bytes() + self.tokens.bytes() + bytes_of(&self.lengths)
+    }
+}
