@@ -8,7 +8,7 @@ from tests.harness import encode, wait_until
 from tests.harness import rdb_writer as rdb
 from tests.harness.confined import HAS_NAMESPACES, Confined
 from tests.harness.dumping_primary import DumpingPrimary
-from tests.harness.health import findings, wait_for_finding
+from tests.harness.health import wait_for_finding
 from tests.harness.primary import REPLICATION_ID, wait_for_state
 from tests.replica.test_scripted_primary import stream
 from tests.resp.test_json_and_bloom import MODULE, module_id
@@ -245,20 +245,3 @@ def test_a_promotion_logs_the_stale_keys_and_a_new_link_has_none(server, primary
     follow(server, primary).sendall(commands := stream("SET doc 1"))
     wait_for(server, stale_keys=0, offset=len(commands))
     assert server.call("GET", "doc") == b"1"
-
-
-def test_index_definitions_are_skipped_but_not_the_removal_of_their_documents(start_server, primary):
-    server = start_server(http=True)
-    link = follow(server, primary)
-    assert "search-index-skipped" not in findings(server)
-    commands = stream(
-        "FT._CREATEIFNX i SCHEMA a TEXT; FT.CREATE j SCHEMA a TAG; FT._DROPINDEXIFX i _FORCEKEEPDOCS; SET k 1"
-    )
-    link.sendall(commands)
-    wait_for(server, offset=len(commands))
-    server.restart()
-    wait_for_finding(server, "search-index-skipped")
-    resume(primary).sendall(encode("FT.DROPINDEX", "j", "DD"))
-    error = wait_for_state(server, "failed")["replicaof_error"]
-    assert "FT.DROPINDEX 'j'" in error
-    assert "Run REPLICAOF with REPLACE" in error

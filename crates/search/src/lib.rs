@@ -8,6 +8,7 @@
 //!
 //! | layer | what it does |
 //! |---|---|
+//! | `recorded` | recognizes the commands that a search module of Redis or Valkey has recorded |
 //! | `shards` | what the shards of a spread database exchange |
 //! | `reply` | turns answers into replies, and keeps cursors |
 //! | `run` | runs a request on the indexes of all partitions |
@@ -37,6 +38,7 @@ mod guard;
 mod index;
 mod place;
 mod query;
+pub mod recorded;
 mod reply;
 mod request;
 mod run;

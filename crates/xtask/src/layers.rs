@@ -27,8 +27,8 @@ const LAYERS: &[(&str, &[&str])] = &[
         "lib", "lifecycle", "cluster", "maintenance", "node", "state", "offline", "directory", "memory", "clock", "pool",
     ]),
     ("crates/search/src", &[
-        "lib", "shards", "reply", "run", "request", "aggregate", "query", "index", "document", "definition", "expression",
-        "vector", "text", "place", "value", "guard", "arguments", "error",
+        "lib", "recorded", "shards", "reply", "run", "request", "aggregate", "query", "index", "document", "definition",
+        "expression", "vector", "text", "place", "value", "guard", "arguments", "error",
     ]),
     ("crates/service/src", &[
         "lib", "live_settings", "unix_socket", "listener", "accepted", "resp", "forwarding", "proxied_session",

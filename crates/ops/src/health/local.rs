@@ -243,7 +243,7 @@ impl Checks<'_> {
             self.report.add(Code::ReplicaIncomplete, self.member, summary);
         }
         if replica.has_skipped_index(node) {
-            let summary = "The primary has search indexes, which are not copied.".to_owned();
+            let summary = "A search definition of the primary has not been copied.".to_owned();
             self.report.add(Code::SearchIndexSkipped, self.member, summary);
         }
         let Some((error, has_failed)) = replica.problem(node) else { return };

@@ -211,24 +211,6 @@ fn ensure_replicable(Resolved { row, spec }: Resolved) -> Result<(), &'static st
     if is_sent { Ok(()) } else { Err("it is not a command that changes data") }
 }
 
-/// Whether a command changes only the definitions of a search module, which hold no data.
-pub(super) fn defines_index(args: &Args<'_>) -> bool {
-    const VERBS: [&str; 9] =
-        ["CREATE", "ALTER", "ALIAS", "SYN", "DICT", "CONFIG", "INTERNAL_UPDATE", "DROPINDEX", "DROP"];
-    let name = args.at(0).strip_prefix(b"_").unwrap_or(args.at(0));
-    let Some((_, verb)) = name.split_at_checked(3).filter(|(module, _)| module.eq_ignore_ascii_case(b"FT.")) else {
-        return false;
-    };
-    let verb = verb.strip_prefix(b"_").unwrap_or(verb).to_ascii_uppercase();
-    let has = |word: &str| args.iter().skip(2).any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
-    // An index can be dropped with its documents. Redis then sends their deletions, and `_FORCEKEEPDOCS`.
-    match VERBS.into_iter().find(|known| verb.starts_with(known.as_bytes())) {
-        Some("DROPINDEX") => has("_FORCEKEEPDOCS") || !has("DD"),
-        Some("DROP") => has("_FORCEKEEPDOCS") || has("KEEPDOCS"),
-        known => known.is_some(),
-    }
-}
-
 /// A name in quotes, shortened and escaped for a message.
 pub(super) fn printable(name: &[u8]) -> String {
     let rest = if SHOWN_BYTES_MAX < name.len() { "..." } else { "" };

@@ -40,10 +40,10 @@ fn trims_by_blocks(args: &Args<'_>) -> bool {
     false
 }
 
-/// Whether a command that Larder lacks changes only the keys that it declares. Redis requires that of modules, too, but the
+/// Whether a command that is not repeated changes only the keys that it declares. Redis requires that of modules, too, but the
 /// search module finds keys through an index: `FT.DROPINDEX … DD` deletes documents.
 pub(super) fn is_fetchable(name: &[u8]) -> bool {
-    !name.strip_prefix(b"_").unwrap_or(name).to_ascii_lowercase().starts_with(b"ft.")
+    search::recorded::verb_of(name).is_none()
 }
 
 #[rustfmt::skip]

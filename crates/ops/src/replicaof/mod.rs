@@ -14,6 +14,7 @@
 //! | `exact.rs` | the commands that can be repeated exactly |
 //! | `stale.rs` | marks the keys of the others |
 //! | `repair.rs`, `fetch.rs` | fetch their values |
+//! | `indexes.rs` | copies the definitions of search indexes |
 //! | `plan.rs`, `rewrite.rs` | turn them into transactions, if there are several shards |
 //! | `shards.rs` | commits those |
 //! | `report.rs` | INFO and ROLE |
@@ -29,6 +30,7 @@ mod batch;
 mod connection;
 mod exact;
 mod fetch;
+mod indexes;
 mod link;
 mod plan;
 mod repair;

@@ -13,10 +13,10 @@
 
 use super::batch::{printable, run_own};
 use super::connection::Connection;
-use super::has_data;
 use super::link::{PrimaryConnection, Stop};
 use super::report::Phase;
 use super::stale::Marks;
+use super::{has_data, indexes};
 use base::{DB_COUNT, DbId, PartitionId, TimeMs};
 use commands::keys::dump::image_of;
 use commands::keys::store_parts::{StoreError, is_stored_in_parts, store_part};
@@ -24,6 +24,7 @@ use datadir::replicaof::{StaleCount, StreamPosition};
 use keyspace::{Begin, CATALOG_PARTITION, Keyspace, Kind, Tx};
 use node::manifest::Features;
 use rdb::{Encoded, FileError, FileReader, Item, Key, Object, Part, Value};
+use search::recorded::Module;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -42,8 +43,6 @@ const KEY_FRAME_BYTES: usize = 16;
 /// Largest key and value that fit one record.
 const IMAGE_BYTES_MAX: usize = 1 << 30;
 const MARK_BYTES: usize = 40;
-/// The types under which Redis and Valkey store the definitions of search indexes.
-const SEARCH_MODULES: [&str; 2] = ["ft_index", "Vk-Search"];
 const SPOOL_NAME: &str = "snapshot.rdb.tmp";
 
 impl From<FileError> for Stop {
@@ -72,15 +71,20 @@ pub(super) fn sync(
     let mut transfer = Transfer::begin(link, connection)?;
     transfer.spool = keeps_data.then(|| create_spool(link)).transpose().map_err(spool_error)?;
     let mut reader = FileReader::open(&mut transfer)?;
+    let mut notes = Notes { stream_db: DbId(0), search_module: None };
     if keeps_data {
         check(link, &mut reader)?;
     } else {
-        position.db = load(link, &mut reader)?;
+        notes = load(link, &mut reader)?;
     }
     let (read_ahead, _) = reader.into_rest();
     if let Some(mut file) = transfer.finish(&read_ahead)? {
         file.rewind().map_err(spool_error)?;
-        position.db = load(link, &mut FileReader::open(Spooled { file, connection })?)?;
+        notes = load(link, &mut FileReader::open(Spooled { file, connection })?)?;
+    }
+    position.db = notes.stream_db;
+    if let Some(module) = notes.search_module {
+        indexes::copy_all(link, module, connection)?;
     }
     let mut write = link.write(Some(CATALOG_PARTITION), &mut spare)?;
     link.store(&mut write.tx, |upstream| (upstream.is_incomplete, upstream.position) = (false, Some(position.clone())));
@@ -92,6 +96,14 @@ pub(super) fn sync(
         tracing::info!(keys, milliseconds, "the full sync is complete");
     });
     Ok(position)
+}
+
+/// What a snapshot says beside its keys.
+struct Notes {
+    /// The database that the primary's stream has selected.
+    stream_db: DbId,
+    /// The search module, if it has stored data.
+    search_module: Option<Module>,
 }
 
 /// The bytes of a snapshot as they arrive.
@@ -224,8 +236,8 @@ fn check(link: &PrimaryConnection<'_>, reader: &mut FileReader<impl Read>) -> Re
     }
 }
 
-/// Replaces all keys and function libraries. Returns the database that the primary's stream has selected.
-fn load(link: &PrimaryConnection<'_>, reader: &mut FileReader<impl Read>) -> Result<DbId, Stop> {
+/// Replaces all keys and function libraries, and removes the search indexes.
+fn load(link: &PrimaryConnection<'_>, reader: &mut FileReader<impl Read>) -> Result<Notes, Stop> {
     run_own(link, &[&[b"FLUSHALL"], &[b"FUNCTION", b"FLUSH"]], |upstream| {
         (upstream.is_incomplete, upstream.position) = (true, None);
         (upstream.stale, upstream.has_skipped_index) = (StaleCount::default(), false);
@@ -250,8 +262,9 @@ fn decode(
     link: &PrimaryConnection<'_>,
     reader: &mut FileReader<impl Read>,
     chunks: &SyncSender<Chunk>,
-) -> Result<DbId, Stop> {
-    let (mut db, mut stream_db, mut chunk) = (0, DbId(0), Chunk::default());
+) -> Result<Notes, Stop> {
+    let (mut db, mut chunk) = (0, Chunk::default());
+    let mut notes = Notes { stream_db: DbId(0), search_module: None };
     let send = |chunk: &mut Chunk| {
         chunk.keys.sort_unstable_by_key(|key| key.partition);
         // If the second thread has ended, its error counts.
@@ -267,9 +280,10 @@ fn decode(
                 }
             }
             Item::ModuleNote(module) => {
-                tracing::warn!(module, "skipped a module's auxiliary data in the snapshot");
-                if SEARCH_MODULES.iter().any(|name| module.starts_with(name)) {
-                    run_own(link, &[], |upstream| upstream.has_skipped_index = true)?;
+                if let Some(search_module) = Module::of(&module) {
+                    notes.search_module = Some(search_module);
+                } else {
+                    tracing::warn!(module, "skipped a module's auxiliary data in the snapshot");
                 }
             }
             Item::Library(code) => run_own(link, &[&[b"FUNCTION", b"LOAD", code]], |_| {})?,
@@ -277,10 +291,10 @@ fn decode(
                 if let Some(number) = base::number::parse_u64(text) {
                     let beyond =
                         || Stop::Failed(format!("the primary writes to database {number}, which Larder lacks"));
-                    stream_db = database(number).ok_or_else(beyond)?;
+                    notes.stream_db = database(number).ok_or_else(beyond)?;
                 }
             }
-            Item::End { .. } => return send(&mut chunk).map(|()| stream_db),
+            Item::End { .. } => return send(&mut chunk).map(|()| notes),
             note @ Item::Note { .. } => ensure_supported(&note)?,
         }
     }

@@ -5,12 +5,14 @@
 //! ```
 //! A command that Larder lacks, or that may have another result here, is skipped, and its keys are fetched (`stale.rs`, `repair.rs`).
 //!
-//! Invariants: a MULTI of the primary is never split between two batches, but see `plan.rs`. The stored offset stays before the
-//! first command that fails, unless its keys are marked as stale.
+//! Invariants: a MULTI of the primary is never split between two batches, but see `plan.rs` and `apply_earlier`. The stored offset
+//! stays before the first command that fails, unless its keys are marked as stale.
 
-use super::batch::{Batch, Boundary, Refusal, Step, defines_index, refused};
+use super::batch::{Batch, Boundary, Refusal, Step, refused};
 use super::connection::Connection;
+use super::exact::is_fetchable;
 use super::fetch::{Fetched, find_undecodable, installation};
+use super::indexes;
 use super::link::{POLL_INTERVAL, PrimaryConnection, Stop};
 use super::plan::{Run, Target, divide, join_first};
 use super::repair::Repair;
@@ -25,6 +27,7 @@ use engine::run::Scratch;
 use journal::Position;
 use keyspace::CATALOG_PARTITION;
 use node::manifest::Features;
+use search::recorded::Change;
 use service::executor::migrate::translate::translated;
 use std::convert::Infallible;
 use std::ops::Range;
@@ -172,15 +175,17 @@ impl<'a> Applier<'a> {
             self.is_in_multi = is("multi");
         } else if is("replconf") {
             self.wants_ack = true;
-        } else if defines_index(args) {
-            self.has_skipped_index = true;
+        } else if let Some(change) = Change::of(args) {
+            self.apply_earlier()?;
+            self.has_skipped_index |= !indexes::repeat(self.link, self.parsed.db, change, args)?;
         } else if !is("ping") {
             let resume = (self.complete_count == self.batch.steps.len()).then_some(self.complete);
             return Ok(match translated(args) {
-                None if table().find(args.at(0)).is_none() => {
+                None if table().find(args.at(0)).is_none() || !is_fetchable(args.at(0)) => {
                     let keys = self.repair.keys_of_unknown(args, self.parsed.db, &self.id)?;
+                    let verb = if is_fetchable(args.at(0)) { "have" } else { "repeat" };
                     keys.map(|keys| self.batch.push_stale(&keys, self.parsed, resume))
-                        .map_err(|why| format!("Larder does not have this command, and cannot fetch its keys: {why}"))
+                        .map_err(|why| format!("Larder does not {verb} this command, and cannot fetch its keys: {why}"))
                 }
                 None => self.batch.push(args, self.parsed, resume),
                 Some(commands) if commands.count() == 0 => Ok(()),
@@ -188,6 +193,16 @@ impl<'a> Applier<'a> {
             });
         }
         Ok(Ok(()))
+    }
+
+    /// Applies the commands that must precede a change of search definitions. The change commutes with writes, so it can run
+    /// before the rest of its MULTI. But a flush removes definitions and SWAPDB moves them, so a MULTI with one is split here.
+    fn apply_earlier(&mut self) -> Result<(), Stop> {
+        let begun = &self.batch.steps[self.complete_count..];
+        if begun.iter().any(|step| matches!(step.resolved.spec.name, "flushall" | "flushdb" | "swapdb")) {
+            (self.complete, self.complete_count) = (self.parsed, self.batch.steps.len());
+        }
+        self.apply()
     }
 
     /// Applies the complete commands, and stores the offset after them in the same record.
