@@ -174,10 +174,26 @@ fn write_all(
     let mut total = 0;
     for (db, keys, expiring) in databases(info) {
         connection.execute(&[b"SELECT", db.to_string().as_bytes()])?;
+        note_indexes(connection, report)?;
         output.database(db, keys, expiring)?;
         total += write_database(connection, db, output, report, work_dir)?;
     }
     Ok(total)
+}
+
+/// Reports the search indexes of the selected database. Neither format holds their definitions.
+fn note_indexes(connection: &mut Connection, report: &mut Report) -> Result<(), Failure> {
+    match connection.execute(&[b"FT._LIST"]) {
+        Ok(names) => {
+            for name in names.elements().iter().filter_map(Value::as_bytes) {
+                report.add(Loss::Note, "search indexes are not written; create them again with FT.CREATE", name);
+            }
+            Ok(())
+        }
+        // An earlier release lacks the command, and a user may lack the permission.
+        Err(Failure::Refused(_)) => Ok(()),
+        Err(failure) => Err(failure),
+    }
 }
 
 /// The databases that INFO lists: number, keys, and keys that expire.

@@ -35,6 +35,7 @@ use keyspace::index::access::Frequency;
 use keyspace::{AccessClock, Begin, Kind, STRING_BYTES_MAX, Stop, Tx};
 use node::Node;
 use rdb::{Extras, Key, Object, Part, Value};
+use search::recorded::{Change, Module};
 use service::executor::migrate::translate::translated;
 use service::{Process, Server};
 use std::cell::RefCell;
@@ -573,7 +574,8 @@ impl Visitor for Loader<'_> {
     }
 
     fn module_note(&mut self, module: &str) {
-        self.report.missing.add(format!("auxiliary data of the module {module}"));
+        let hint = if Module::of(module).is_some() { ": create its search indexes again with FT.CREATE" } else { "" };
+        self.report.missing.add(format!("auxiliary data of the module {module}{hint}"));
     }
 
     fn command(&mut self, args: Args<'_>) -> Result<(), Failure> {
@@ -583,6 +585,14 @@ impl Visitor for Loader<'_> {
                 .map_err(|error| Failure::Refused(error.to_string()))?
                 .iter()
                 .try_for_each(|key| self.remove(key));
+        }
+        if let Some(command) = Change::of(&args).and_then(|change| change.command(&args)) {
+            let mut words = Ranges::new();
+            words.begin_own();
+            for word in command {
+                words.add(word);
+            }
+            return self.recorded(words.args(b""));
         }
         match translated(&args) {
             Some(commands) => (0..commands.count()).try_for_each(|at| self.recorded(commands.args(at))),
