@@ -24,6 +24,7 @@ STREAMS = (
 )
 # What the examples call a key of each type.
 KEYS = ("greeting", "person", "fruit", "scores", "basket", "profile")
+INDEX = ("FT.CREATE", "people", "PREFIX", 1, "person", "SCHEMA", "name", "TEXT")
 SETUPS = {
     "nothing is there": [],
     "a string": [("SET", key, "hello") for key in KEYS],
@@ -32,6 +33,7 @@ SETUPS = {
     "a sorted set": [("ZADD", key, "1", "ada") for key in KEYS],
     "a list": [("RPUSH", key, "ada") for key in KEYS],
     "a document": [("JSON.SET", "profile", "$", "{}")],
+    "an index": [("HSET", "person", "name", "Ada"), INDEX],
     "a job": [("ADDJOB", "mail", "hello", 0)],
     "a job with a worker": [("ADDJOB", "mail", "hello", 0), ("GETJOB", "FROM", "mail")],
     "an empty bucket": [("BLOB", "CREATE", "photos")],
@@ -45,6 +47,7 @@ EXAMPLE_DATA = [
     ("SET", "greeting", "hello"),
     ("HSET", "person", "name", "Ada", "born", 1815),
     ("JSON.SET", "profile", "$", '{"name":"Ada"}'),
+    INDEX,
     ("SADD", "fruit", "apples", "pears"),
     ("ZADD", "scores", 3, "ada", 2.5, "grace"),
     ("RPUSH", "basket", "apples", "pears"),

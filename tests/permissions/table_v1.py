@@ -20,10 +20,10 @@ from tests.permissions.driver import (
 from tests.permissions.http_table import HttpProtocol, parse
 
 TABLE = {
-    LOGIN: 'GET /v1/openapi.json; GET /v1/docs; GET /v1/topology; POST /v1/allowed [["GET","str"]]',
+    LOGIN: 'GET /v1/openapi.json; GET /v1/docs; GET /v1/topology; GET /v1/search; POST /v1/allowed [["GET","str"]]',
     LISTING: "GET /v1/keys?count=1000; GET /v1/blobs; GET /v1/{words:QSCAN}",
     READ: """
-        GET /v1/json/{key:doc}
+        GET /v1/json/{key:doc}; GET /v1/search/{name:hashes}
         GET /v1/kv/{key:str}; GET /v1/hashes/{key:hash}; GET /v1/hashes/{key:hash}/{field:f}
         GET /v1/sets/{key:set}; GET /v1/sets/{key:set}/{member:m}
         GET /v1/zsets/{key:zset}; GET /v1/zsets/{key:zset}/{member:m}
@@ -79,6 +79,10 @@ def with_head(rows: Iterable[Row]) -> Iterator[Row]:
 class V1(HttpProtocol):
     name, ports, flags = "v1", ("http",), "--notify-keyspace-events KA"
     rows = tuple(with_head(parse(TABLE)))
+
+    def reset(self, world: World) -> None:
+        world.reset()
+        world.store("FT.CREATE hashes PREFIX 1 hash SCHEMA f TEXT")
 
     def operations(self, world: World) -> set[str]:
         paths = json.load(self.send(world, ADMIN, "GET", "/v1/openapi.json").getresponse())["paths"]

@@ -149,6 +149,7 @@ fn calls_before_upgrade(server: &Server, action: &Action, request: &Request<'_>)
         | Action::JsonGet
         | Action::JsonWrite
         | Action::Keys
+        | Action::Search
         | Action::ListPush
         | Action::JobAdd
         | Action::JobFail

@@ -11,6 +11,7 @@
 //! | `run.rs`          | routes that run one command                      |
 //! | `kv.rs`           | strings as raw bytes                             |
 //! | `documents.rs`    | JSON documents                                   |
+//! | `search.rs`       | searches an index                                |
 //! | `jobs.rs`         | adding and taking jobs                           |
 //! | `job_stream.rs`   | jobs as a stream                                 |
 //! | `broker.rs`       | AMQP declarations, publishing and properties     |
@@ -54,6 +55,7 @@ mod route;
 pub mod routes;
 pub mod routing;
 mod run;
+mod search;
 mod share;
 mod subscribe;
 mod validation;
@@ -228,6 +230,7 @@ pub async fn handle(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
         Action::JsonGet => Box::pin(documents::get(found, ctx)).await,
         Action::JsonWrite => Box::pin(documents::write(found, ctx)).await,
         Action::Keys => Box::pin(run::keys(ctx)).await,
+        Action::Search => Box::pin(search::get(found, ctx)).await,
         Action::ListPush => Box::pin(run::list_push(found, ctx)).await,
         Action::ListPop => Box::pin(run::list_pop(found, ctx)).await,
         Action::JobAdd => Box::pin(jobs::add(found, ctx)).await,

@@ -226,6 +226,9 @@ fn parameter_schema(parameter: &Parameter, method: Method) -> Json {
         ("attempts", _) => json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }),
         ("count", _) => json!({ "type": "integer", "minimum": 1, "maximum": i64::MAX, "default": 100 }),
         ("cursor", _) => json!({ "type": "string", "pattern": "^(0|[1-9][0-9]{0,17})$", "default": "0" }),
+        ("limit", "integer") => json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }),
+        ("dialect", _) => json!({ "type": "integer", "minimum": 1, "maximum": 4 }),
+        ("order", _) => json!({ "type": "string", "enum": ["asc", "desc"] }),
         ("side", _) => json!({ "type": "string", "enum": ["left", "right"] }),
         ("Larder-Sync", _) => json!({ "type": "string", "enum": ["os", "disk"], "default": "os" }),
         ("Larder-Level", _) => {
@@ -353,6 +356,7 @@ fn content(route: &Route) -> Json {
             json!({ "type": "object", "required": ["result"], "properties": { "result": value } })
         }
         Action::JsonGet => json!({}),
+        Action::Search => super::search::schema(),
         Action::Cluster => super::cluster::schema(),
         Action::Pipeline | Action::MultiExec => results,
         Action::Batch => json!({ "type": "object", "required": ["results"], "properties": { "results": results } }),
@@ -551,6 +555,7 @@ fn example_of(route: &Route, name: &str) -> Json {
         (_, "queues") => json!("mail"),
         ("bucket", _) => json!("photos"),
         (_, "blobs") => json!("2026/cat.txt"),
+        (_, "search") => json!("people"),
         (_, "json") => json!("profile"),
         (_, "hashes") => json!("person"),
         (_, "sets") => json!("fruit"),
@@ -574,6 +579,7 @@ fn example_path(route: &Route) -> String {
 fn curl(route: &Route) -> String {
     let query = match route.action {
         Action::Keys => "?prefix=greet",
+        Action::Search => "?query=ada",
         Action::Changes => "?prefix=user:",
         Action::Subscribe if !route.path.contains('{') => "?pattern=news.*",
         Action::JobStream => "?worker=w1",

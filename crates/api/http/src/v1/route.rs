@@ -19,6 +19,8 @@ pub enum Action {
     JsonWrite,
     /// Lists keys by prefix.
     Keys,
+    /// Searches an index.
+    Search,
     /// Adds to a list.
     ListPush,
     /// Removes from a list.

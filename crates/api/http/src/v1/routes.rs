@@ -193,6 +193,32 @@ pub static ROUTES: &[Route] = &[
         ..ROW
     },
     Route {
+        path: "/v1/search",
+        action: Action::Run(&[Is("FT._LIST")], ReplyFormat::Json),
+        summary: "Returns the names of the search indexes.",
+        parameters: &[],
+        statuses: OK_JSON,
+        ..ROW
+    },
+    Route {
+        path: "/v1/search/{name}",
+        action: Action::Search,
+        summary: "Returns a page of the documents that match a query, and how many match.",
+        parameters: &[
+            parameter("name", Location::Path, "string", "The index, or an alias. Percent-encode reserved bytes."),
+            parameter("query", Location::Query, "string", "A query of FT.SEARCH; by default `*`, which matches all."),
+            parameter("offset", Location::Query, "integer", "How many results to skip; by default 0."),
+            parameter("limit", Location::Query, "integer", "The most results to return; by default 10."),
+            parameter("sort", Location::Query, "string", "The field to sort by. By default, the best match is first."),
+            parameter("order", Location::Query, "string", "With `sort`: `asc` or `desc`; by default `asc`."),
+            parameter("content", Location::Query, "boolean", "With `false`, the results have no fields."),
+            parameter("dialect", Location::Query, "integer", "From 1 to 4; by default `search-default-dialect`."),
+        ],
+        statuses: &[(200, "`{\"total\": …, \"results\": [{\"key\": …, \"score\": …, \"fields\": {…}}, …]}`.")],
+        may_wait: true,
+        ..ROW
+    },
+    Route {
         path: "/v1/hashes/{key}",
         action: Action::Run(&[Is("HGETALL"), Path(0)], ReplyFormat::Json),
         summary: "Returns all fields of a hash and their values.",
