@@ -1,4 +1,4 @@
-// Searches for keys incrementally with SCAN, and groups them by prefix.
+// Searches for keys incrementally with SCAN, and groups them by prefix. A search can also ask an index.
 //
 // The keys of a page are a fair sample, because SCAN walks in the order of hashes. Estimates are therefore accurate long
 // before the scan ends.
@@ -10,6 +10,8 @@ import { all, ServerError, run } from "./server.js";
 
 /** Keys that the server looks at for one request: few if all of them are returned, many if it picks a few. */
 const SCAN_COUNT = { all: 1000, some: 20000 };
+/** Matches that one request gets from an index. */
+const MATCH_COUNT = 1000;
 /** A search stops after this time, or with this many keys, until somebody asks for more. */
 const PAUSE = { milliseconds: 1500, names: 2000 };
 const SEPARATORS = [":", "/", ".", "-", "_"];
@@ -19,7 +21,21 @@ const OUTLIERS = 10;
 
 /** A search that has not begun. `place` is the beginning of names. A `pattern` replaces it, and its keys are not grouped. */
 export function search(place, type = "", pattern = null) {
-  return { place, type, pattern, cursor: "0", total: 0, seen: 0, ended: false, keys: new Map() };
+  return { place, type, pattern, index: null, query: "", cursor: "0", total: 0, seen: 0, ended: false, keys: new Map() };
+}
+
+/** A search for the keys that match a query of FT.SEARCH. They are not grouped, and `total` counts only them. */
+export const indexSearch = (index, query) => ({ ...search("", "", "*"), index, query });
+
+/** Adds the next matches of an index. */
+async function continueIndexSearch(found, signal) {
+  const [reply] = await all([["FT.SEARCH", found.index, found.query || "*", "NOCONTENT", "LIMIT", found.seen, MATCH_COUNT]], signal);
+  if (reply instanceof ServerError) throw reply;
+  await addKeySizes(found, reply.results.map(({ id }) => id), signal);
+  found.total = reply.total_results;
+  found.seen += reply.results.length;
+  found.ended = reply.results.length < MATCH_COUNT || found.seen >= found.total;
+  return found;
 }
 
 /** The pattern for the keys of a search. */
@@ -27,6 +43,7 @@ export const patternOf = (found) => found.pattern ?? prefixPattern(found.place);
 
 /** Goes on with a search. Calls `progress` after each request. */
 export async function continueSearch(found, { pages = Infinity, progress = () => {}, signal } = {}) {
+  if (found.index !== null) return continueIndexSearch(found, signal);
   const { type } = found;
   const begun = performance.now();
   const [from, pattern] = [found.keys.size, patternOf(found)];

@@ -1,9 +1,9 @@
 // The key browser: keys by prefix, the largest keys, and the selected key (value.js).
 //
-// The address is #/keys/PLACE/KEY. PLACE is a prefix, or "=" and the text of a search.
+// The address is #/keys/PLACE/KEY. PLACE is a prefix, "=" and the text of a search, or "@INDEX=QUERY".
 
 import { button, empty, fill, h, list, setText } from "./dom.js";
-import { continueSearch, largest, levelOf, patternOf, search, drawShares } from "./finder.js";
+import { continueSearch, indexSearch, largest, levelOf, patternOf, search, drawShares } from "./finder.js";
 import { actionButton, explain, messageOf } from "./form.js";
 import { about, pathOf, show, size, some, time, typeName, decodePath } from "./format.js";
 import { createKey } from "./keycreate.js";
@@ -27,6 +27,18 @@ const ORDERS = {
 };
 let order = ORDERS.Name;
 
+/** What the search field says, without and with an index. */
+const PROMPTS = {
+  names: { ariaLabel: "Find keys", placeholder: "Text, or a pattern: user:7*" },
+  index: { ariaLabel: "Query", placeholder: "Words, or @price:[0 20]" },
+};
+
+/** The index and the typed text of a place. Both are still encoded, and the index is null for a search by name. */
+function partsOfPlace(place) {
+  const [, index = null, text = ""] = /^(?:@([^=]*))?=(.*)$/.exec(place) ?? [];
+  return { index, text };
+}
+
 export async function keys(element, parts, signal) {
   let found = search("");
   let place = "";
@@ -34,7 +46,9 @@ export async function keys(element, parts, signal) {
   let opened = null;
 
   const databases = h("select", { "aria-label": "Database", onchange: changeDatabase });
-  const find = h("input", { type: "search", "aria-label": "Find keys", placeholder: "Text, or a pattern: user:7*", spellcheck: "false", autocapitalize: "none" });
+  const indexes = h("select", { "aria-label": "Search in", hidden: true, onchange: changeIndex });
+  let indexNames = [];
+  const find = h("input", { type: "search", spellcheck: "false", autocapitalize: "none" });
   const types = h("select", { "aria-label": "Type", onchange: refresh }, TYPES.map(([type, label]) => h("option", { value: type }, label)));
   const create = actionButton("New key", async () => {
     const name = await createKey(found.place);
@@ -56,7 +70,7 @@ export async function keys(element, parts, signal) {
   create.hidden = deleteAll.hidden = true;
 
   fill(element,
-    h("header", { class: "row" }, h("h1", {}, "Keys"), databases, h("form", { role: "search", onsubmit: submit }, find, types), create),
+    h("header", { class: "row" }, h("h1", {}, "Keys"), databases, h("form", { role: "search", onsubmit: submit }, indexes, find, types), create),
     h("div", { class: "panes" }, h("section", { class: "list" }, h("div", { class: "row" }, trail, deleteAll), shares, table, none, foot), detail));
 
   /** Nothing of the previous database stays on the page. */
@@ -64,10 +78,34 @@ export async function keys(element, parts, signal) {
     select(Number(databases.value));
     location.hash = "#/keys";
     place = find.value = "";
+    indexNames = [];
     fill(body);
     fill(none);
     openKey("");
     refresh();
+  }
+
+  function changeIndex() {
+    location.hash = indexes.value ? `#/keys/${indexes.value}=` : "#/keys";
+  }
+
+  /** The index of the address is offered even if it is not listed: it may be an alias. */
+  function drawIndexes() {
+    const { index } = partsOfPlace(place);
+    const paths = [...new Set([...indexNames.map(pathOf), ...(index === null ? [] : [index])])];
+    fill(indexes, h("option", { value: "" }, "Key names"), paths.map((path) => h("option", { value: `@${path}` }, `Index ${show(decodePath(path))}`)));
+    indexes.value = index === null ? "" : `@${index}`;
+    indexes.hidden = paths.length === 0;
+    types.hidden = index !== null;
+    Object.assign(find, index === null ? PROMPTS.names : PROMPTS.index);
+  }
+
+  async function loadIndexes() {
+    const { db } = selected;
+    const names = await run("FT._LIST").catch(() => []);
+    if (db !== selected.db) return;
+    indexNames = names.sort((one, other) => NAMES.compare(show(one), show(other)));
+    drawIndexes();
   }
 
   async function submit(event) {
@@ -75,8 +113,8 @@ export async function keys(element, parts, signal) {
     const text = find.value.trim();
     const name = parseName(text);
     // Many names contain brackets or a question mark.
-    const isKey = text && !text.includes("*") && await run("EXISTS", name).catch(() => 0) === 1;
-    const address = isKey ? `#/keys//${pathOf(name)}` : text ? `#/keys/=${pathOf(text)}` : "#/keys";
+    const isKey = text && !indexes.value && !text.includes("*") && await run("EXISTS", name).catch(() => 0) === 1;
+    const address = isKey ? `#/keys//${pathOf(name)}` : text || indexes.value ? `#/keys/${indexes.value}=${pathOf(text)}` : "#/keys";
     if (location.hash === address) refresh();
     else location.hash = address;
   }
@@ -93,12 +131,13 @@ export async function keys(element, parts, signal) {
     list(body, shown, (item) => (item.keys ? `group ${item.name}` : pathOf(item.name)), (item) => (item.keys ? groupRow(item) : keyRow(item)));
     describe(shown.filter((item) => !item.keys));
     const more = groups.length + single.length - shown.length;
-    fill(none, shown.length === 0 && found.ended && (found.total === 0
+    fill(none, shown.length === 0 && found.ended && (found.total === 0 && found.index === null
       ? empty("There are no keys in this database.", h("p", {}, "Press “New key”, or write one from any Redis client:"), h("pre", {}, "redis-cli SET greeting hello"))
       : empty(isSearch ? "No matching keys." : "There are no keys here.", h("a", { href: "#/keys" }, "Show all keys"))));
+    const [verb, things, action] = found.index === null ? ["Scanned", "keys", "Scan more"] : ["Loaded the best", "matches", "Load more"];
     fill(foot,
       more > 0 && button(`Show ${Math.min(more, ROWS)} more`, () => { rows += ROWS; draw(); }),
-      !found.ended && found.total > 0 && [h("span", { class: "soft" }, `Scanned ${about(found.seen)} of ${about(found.total)} keys.`), !found.isBusy && actionButton("Scan more", scanMore)]);
+      !found.ended && found.total > 0 && [h("span", { class: "soft" }, `${verb} ${about(found.seen)} of ${about(found.total)} ${things}.`), !found.isBusy && actionButton(action, scanMore)]);
   }
 
   /** Adds the type, the time to live and the size on disk to the rows that are visible. */
@@ -131,16 +170,24 @@ export async function keys(element, parts, signal) {
 
   async function restart() {
     const text = decodePath(place.replace(/^=/, ""));
-    if (place.startsWith("=")) found = search("", types.value, searchPattern(show(text)));
+    const { index, text: query } = partsOfPlace(place);
+    if (index !== null) found = indexSearch(decodePath(index), decodePath(query));
+    else if (place.startsWith("=")) found = search("", types.value, searchPattern(show(text)));
     else found = typeof text === "string" ? search(text, types.value) : search("", types.value, prefixPattern(text));
     rows = ROWS;
     drawTrail();
+    drawIndexes();
+    if (index !== null) {
+      // The keys of the previous search must not stay beside an error.
+      deleteAll.hidden = true;
+      draw();
+    }
     await scanMore(place || types.value ? {} : { pages: 2 });
     await drawButtons();
   }
 
   function refresh() {
-    Promise.all([restart(), drawDatabases()]).catch(explain);
+    Promise.all([restart(), drawDatabases(), loadIndexes()]).catch(explain);
   }
 
   /** Permissions can depend on the name, so the names in the list are tried, too. */
@@ -152,13 +199,15 @@ export async function keys(element, parts, signal) {
     const allowed = await may([...names.map((name) => ["SET", name, ""]), ...names.map((name) => ["DEL", name])]);
     if (now !== found) return;
     create.hidden &&= !allowed.slice(0, names.length).includes(true);
-    deleteAll.hidden = !allowed.slice(names.length).includes(true) || (now.ended && listed.length === 0);
+    // It deletes by pattern, and a query is none.
+    deleteAll.hidden = now.index !== null || !allowed.slice(names.length).includes(true) || (now.ended && listed.length === 0);
   }
 
   function drawTrail() {
     const steps = [...found.place.matchAll(/[^:/]*[:/]+|[^:/]+$/g)];
     fill(trail, h("a", { href: "#/keys" }, "All keys"),
-      found.pattern !== null && h("span", { class: "word" }, "names matching ", h("code", {}, editableName(found.pattern))),
+      found.index !== null && h("span", { class: "word" }, "matches of ", h("code", {}, show(found.query || "*"))),
+      found.index === null && found.pattern !== null && h("span", { class: "word" }, "names matching ", h("code", {}, editableName(found.pattern))),
       steps.map((step) => h("a", { class: "data", href: `#/keys/${pathOf(found.place.slice(0, step.index + step[0].length))}` }, show(step[0]))));
   }
 
@@ -223,7 +272,7 @@ export async function keys(element, parts, signal) {
   async function move([next = "", key = ""]) {
     const isNew = next !== place || found.total === 0;
     place = next;
-    if (isNew) find.value = place.startsWith("=") ? show(decodePath(place.slice(1))) : "";
+    if (isNew) find.value = show(decodePath(partsOfPlace(place).text));
     // A search among millions of keys goes on while the page already shows what was found.
     const searched = isNew && restart().catch((error) => fill(none, h("p", { class: "wrong" }, messageOf(error))));
     await Promise.all([isNew && Promise.race([searched, new Promise((resolve) => setTimeout(resolve, SHOWN_AFTER))]), openKey(key).catch((error) => messageOf(error) && fill(detail, h("p", { class: "wrong" }, error.message)))]);
@@ -236,6 +285,6 @@ export async function keys(element, parts, signal) {
   }
 
   may([["SET", "", ""]]).then(([allowed]) => { create.hidden &&= !allowed; }, explain);
-  await Promise.all([move(parts), drawDatabases()]);
+  await Promise.all([move(parts), drawDatabases(), loadIndexes()]);
   return move;
 }
