@@ -13,7 +13,7 @@ pytestmark = pytest.mark.long
 
 
 def search(page: Page, text: str, label: str = "Find keys") -> None:
-    page.get_by_label(label).fill(text)
+    page.get_by_role("searchbox", name=label).fill(text)
     page.keyboard.press("Enter")
 
 
