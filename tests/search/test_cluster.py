@@ -201,3 +201,28 @@ def test_indexes_wait_for_the_upgrade_of_a_cluster(start_cluster):
     run(cluster.follower(), CREATE)
     for node in cluster.nodes:
         assert search(node, "cat") == [1, b"doc:1", [b"text", b"cat"]]
+
+
+def test_a_transaction_searches_all_shards_of_a_spread_database(sharded):
+    with connect(sharded.follower(), SPREAD) as client:
+        (_, first), cursor = run(client, "FT.AGGREGATE idx * LOAD 1 @__key WITHCURSOR COUNT 1")
+        dog_count = count(client, "dog")
+        for command in (
+            "MULTI",
+            "HSET doc:new text dog t fresh",
+            "FT.SEARCH idx dog NOCONTENT LIMIT 0 1",
+            "FT.AGGREGATE idx * GROUPBY 0 REDUCE COUNT 0 AS total",
+            "FT.TAGVALS idx t",
+            "FT.INFO idx",
+            f"FT.CURSOR READ idx {cursor} COUNT 1000",
+            "FT.SEARCH idx ]",
+            "DEL doc:new",
+        ):
+            run(client, command)
+        _, found, groups, tags, info, ((_, *rest), cursor), mistake, _ = client.call("EXEC")
+        assert found[0] == dog_count + 1
+        assert groups == [1, [b"total", b"%d" % (DOCUMENT_COUNT + 1)]]
+        assert sorted(tags) == [b"fresh", b"t0", b"t1", b"t2", b"t3", b"t4"]
+        assert pairs(info)["num_docs"] == DOCUMENT_COUNT + 1
+        assert (len([first, *rest]), cursor) == (DOCUMENT_COUNT, 0)
+        assert "at offset 0" in str(mistake)

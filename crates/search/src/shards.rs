@@ -24,6 +24,9 @@ use std::sync::Arc;
 /// Takes the place of the index's name. No index has a name that begins like it.
 pub const MARKER: &[u8] = b"\0shard";
 
+/// Takes the place of the statistics in a transaction, which asks only once. The shard scores with its own. This is no valid encoding.
+pub const OWN_STATISTICS: &[u8] = &[0xff];
+
 const STATISTICS: u8 = 0;
 const ANSWER: u8 = 1;
 
@@ -40,7 +43,7 @@ fn begin(definition: &Definition, kind: u8) -> Vec<u8> {
 
 /// Reads the statistics in a request. The first request has none.
 pub fn decode_statistics(request: &Request, encoded: &[u8]) -> Result<Option<Statistics>, Error> {
-    if encoded.is_empty() {
+    if encoded.is_empty() || encoded == OWN_STATISTICS {
         return Ok(None);
     }
     let mut statistics = Statistics::sum_of(&[encoded], request.query.words.len()).map_err(unreadable)?;

@@ -30,19 +30,34 @@ impl Dispatcher<'_> {
                 Ok((values, _)) => values,
                 Err(refusal) => return Ok(refusal),
             };
-            if let Some(error) = values.iter().find(|value| !matches!(value, Value::Bulk(_))) {
-                return Ok(self.encode(error));
-            }
             let mut out = Vec::new();
-            match self.merge_answers(verb, &arguments[1..], &values, started_ns, &mut out) {
-                Ok(Some(sum)) => statistics = sum,
-                Ok(None) => return Ok(out),
-                Err(error) => return Ok(self.error_reply(args, &error.into())),
+            match self.search_reply(verb, args, &values, started_ns, &mut out) {
+                Some(sum) => statistics = sum,
+                None => return Ok(out),
             }
         }
     }
 
-    /// Writes the reply, or returns the statistics with which the shards must be asked again.
+    /// Writes the reply to the shards' `values`, which can be an error. Or returns the statistics with which they must be asked again.
+    pub(super) fn search_reply(
+        &self,
+        verb: Verb,
+        args: &Args<'_>,
+        values: &[Value],
+        started_ns: u64,
+        out: &mut Vec<u8>,
+    ) -> Option<Vec<u8>> {
+        if let Some(error) = values.iter().find(|value| !matches!(value, Value::Bulk(_))) {
+            *out = self.encode(error);
+            return None;
+        }
+        let arguments: Vec<&[u8]> = args.iter().skip(2).collect();
+        self.merge_answers(verb, &arguments, values, started_ns, out).unwrap_or_else(|error| {
+            *out = self.error_reply(args, &error.into());
+            None
+        })
+    }
+
     fn merge_answers(
         &self,
         verb: Verb,

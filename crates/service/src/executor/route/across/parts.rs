@@ -6,14 +6,16 @@ use crate::executor::calls::ranges_of;
 use crate::executor::route::replies::decode;
 use base::slot::{SLOT_COUNT, slot_of};
 use engine::footprint::{Footprint, names_all_keys};
-use engine::refuse;
 use engine::route::{Dispatch, Merge, State};
 use engine::run::{Resolved, resolve_internal};
 use engine::table;
 use engine::transaction::{is_atomic_command, selected_by};
+use engine::{Flags, refuse};
 use routing::division::Division;
 use routing::merge::merge_replies;
+use search::{Verb, shards};
 use wire::args::Args;
+use wire::value::Value;
 
 /// Where the reply to a command comes from.
 pub(super) enum Source<'s> {
@@ -22,6 +24,12 @@ pub(super) enum Source<'s> {
     /// With the positions of the keys that each shard has got.
     Divided(Box<Division<'s>>, Vec<(Place, Vec<usize>)>),
     Each(Merge, Vec<Place>),
+    Search(Verb, Args<'s>, Vec<Place>),
+    /// A command for a cursor of a search. This node has the cursor, and uses it after the commit, so that no attempt skips results.
+    Cursor {
+        is_read: bool,
+        args: Args<'s>,
+    },
 }
 
 impl Source<'_> {
@@ -92,10 +100,15 @@ impl Attempt<'_> {
             Dispatch::WholeDatabase(merge) => Some(merge),
             _ => footprint.is_everywhere.then_some(Merge::Same),
         };
-        if let Some(merge) = merge {
-            let shards: Vec<u32> = self.key_shards().collect();
-            let places = shards.into_iter().map(|shard| self.add_command(shard, row, args.iter().skip(1)));
-            return Source::Each(merge, places.collect());
+        match merge {
+            Some(Merge::Cursor { is_read }) => return Source::Cursor { is_read, args: *args },
+            Some(Merge::Search(verb)) => {
+                let words: Vec<_> =
+                    [shards::MARKER, shards::OWN_STATISTICS].into_iter().chain(args.iter().skip(1)).collect();
+                return Source::Search(verb, *args, self.add_to_each(row, &words));
+            }
+            Some(merge) => return Source::Each(merge, self.add_to_each(row, &args.iter().skip(1).collect::<Vec<_>>())),
+            None => {}
         }
         if !footprint.has_several_slots() {
             let shard = footprint.slots.map_or(self.first_shard(), |(slot, _)| self.map.locate(self.db, slot));
@@ -116,6 +129,15 @@ impl Attempt<'_> {
         }
     }
 
+    fn add_to_each(&mut self, row: (&str, Flags), words: &[&[u8]]) -> Vec<Place> {
+        let shards: Vec<u32> = self.key_shards().collect();
+        shards.into_iter().map(|shard| self.add_command(shard, row, words.iter().copied())).collect()
+    }
+
+    fn take_values(&mut self, places: Vec<Place>) -> Option<Vec<Value>> {
+        places.into_iter().map(|place| decode(&self.take_reply(place)?).ok()).collect()
+    }
+
     /// The replies of a committed transaction.
     pub(super) fn collect(&mut self, sources: Vec<Source<'_>>) -> Ended {
         Ended::Committed(sources.into_iter().map(|source| self.reply_from(source)).collect())
@@ -132,10 +154,14 @@ impl Attempt<'_> {
                 division.into_reply()
             }
             Source::Each(merge, places) => {
-                let values =
-                    places.into_iter().map(|place| decode(&self.take_reply(place)?).ok()).collect::<Option<_>>()?;
-                merge_replies(merge, values, self.dispatcher.executor.server.node.random())
+                merge_replies(merge, self.take_values(places)?, self.dispatcher.executor.server.node.random())
             }
+            Source::Search(verb, args, places) => {
+                let (values, mut reply) = (self.take_values(places)?, Vec::new());
+                let statistics = self.dispatcher.search_reply(verb, &args, &values, env::monotonic_ns(), &mut reply);
+                return statistics.is_none().then_some(reply);
+            }
+            Source::Cursor { is_read, args } => return Some(self.dispatcher.use_cursor(is_read, &args)),
         };
         Some(self.dispatcher.encode(&value))
     }
