@@ -38,6 +38,7 @@ NAMES = [
     b"user-policies",
     b"service-accounts",
     b"fences",
+    b"search",
 ]
 
 

@@ -28,6 +28,8 @@ PAGES = (
     "docs/queues.md",
     "docs/blobs.md",
     "docs/hustdb.md",
+    "docs/search.md",
+    "docs/search-reference.md",
 )
 
 
