@@ -118,7 +118,9 @@ fn remove(call: &mut Call<'_>, deletes_documents: bool) -> Result<Flow, Error> {
         }
         delete_documents(call, &definition)?;
     }
-    aliases.iter().for_each(|alias| call.tx.set_index_row(IndexRow::Alias, alias, None));
+    for alias in &aliases {
+        call.tx.set_index_row(IndexRow::Alias, alias, None);
+    }
     call.tx.set_index_row(IndexRow::Definition, definition.name(), None);
     // After an abort, the index would have to be built again. The timer frees it in any case.
     if !call.is_undoable() {
@@ -152,7 +154,9 @@ pub(super) fn list(call: &mut Call<'_>) -> Result<Flow, Error> {
     let readable: Vec<_> =
         definitions.iter().filter(|definition| may_use(call, definition, KeyUse::RO_ACCESS)).collect();
     call.reply.array(readable.len());
-    readable.into_iter().for_each(|definition| call.reply.bulk(definition.name()));
+    for definition in readable {
+        call.reply.bulk(definition.name());
+    }
     Ok(Flow::Done)
 }
 

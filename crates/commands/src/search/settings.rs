@@ -16,9 +16,9 @@ pub(super) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
     let matching = NAMES.into_iter().filter(|(name, _)| glob_matches(pattern, name.as_bytes(), Case::Insensitive));
     let is_map = call.reply.protocol() == Protocol::Resp3;
     if is_map {
-        call.reply.map(matching.clone().count())
+        call.reply.map(matching.clone().count());
     } else {
-        call.reply.array(matching.clone().count())
+        call.reply.array(matching.clone().count());
     }
     for (name, setting) in matching {
         if !is_map {

@@ -184,9 +184,12 @@ impl Database {
         self.note_stale(hash_bytes(key), key);
     }
 
-    /// Gives up the files, and with them the cold keys. Its search indexes must be built again.
+    /// Gives up the files, and with them the cold keys. If it has any, its search indexes must be built again.
     pub(crate) fn drop_key_files(&mut self) {
-        (self.filed, self.indexes) = (None, None);
+        if self.has_cold_keys() {
+            self.indexes = None;
+        }
+        self.filed = None;
     }
 
     /// Lets go of the files of a flushed database, so that they can be removed before its memory is freed.

@@ -136,6 +136,13 @@ fn with_document(value: &Value, now: TimeMs, read: &mut dyn FnMut(Document<'_>))
     }
 }
 
+/// The first expiry after `now`, in a hash whose expired fields have not been removed yet.
+fn next_live_expiry(hash: &Hash, now: TimeMs) -> Option<TimeMs> {
+    let mut next = None;
+    hash.scan_all(|field| next = next.into_iter().chain(field.expires.filter(|at| now < *at)).min());
+    next
+}
+
 impl IndexPart {
     fn new(definition: &Arc<Definition>, state: IndexState) -> IndexPart {
         IndexPart { index: Index::new(Arc::clone(definition)), state, bytes: 0 }
@@ -153,17 +160,17 @@ impl IndexPart {
     }
 
     fn put(&mut self, entry: &EntryRef<'_>, value: &Value, now: TimeMs) {
-        let mut deadline = entry.expires();
-        if let Value::Hash(hash) = value
-            && let Some(next) = hash.next_expiry()
-        {
-            if next <= now && hash.count_expired(now) == hash.len() {
-                return self.index.remove(entry.key());
+        let mut next = None;
+        if let Value::Hash(hash) = value {
+            next = hash.next_expiry();
+            if next.is_some_and(|next| next <= now) {
+                if hash.count_expired(now) == hash.len() {
+                    return self.index.remove(entry.key());
+                }
+                next = next_live_expiry(hash, now);
             }
-            // Until an expired field is removed, it hides the deadline of the next one.
-            let next = next.max(TimeMs(now.0 + 1));
-            deadline = Some(deadline.map_or(next, |own| own.min(next)));
         }
+        let deadline = entry.expires().into_iter().chain(next).min();
         with_document(value, now, &mut |document| self.index.put(entry.key(), document, deadline));
     }
 }

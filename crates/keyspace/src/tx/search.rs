@@ -174,7 +174,9 @@ impl IndexParts<'_, '_> {
         let mut own = self.tx.parts.is_empty().then(|| keyspace.lock(base::PartitionId(number as u16)));
         let partition = own.as_deref_mut().unwrap_or_else(|| &mut self.tx.parts[number].guard);
         let result = visit(partition, partition.physical(db));
-        own.map(parking_lot::MutexGuard::unlock_fair);
+        if let Some(own) = own {
+            parking_lot::MutexGuard::unlock_fair(own);
+        }
         result
     }
 

@@ -62,7 +62,9 @@ impl Builder {
         drop(library);
         if !by_db.is_empty() {
             each_partition(node, &mut |partition| {
-                by_db.iter().for_each(|(db, definitions)| partition.follow_definitions(*db, definitions))
+                for (db, definitions) in &by_db {
+                    partition.follow_definitions(*db, definitions);
+                }
             });
         }
         by_db.iter().flat_map(|(db, definitions)| definitions.iter().map(|one| (*db, Arc::clone(one)))).collect()

@@ -15,6 +15,9 @@ pub(crate) use reducers::Reducer;
 /// About the work of one step on one row, in the steps of a [`Guard`].
 const ROW_STEP_COUNT: usize = 64;
 
+/// The name and the value of a field.
+type Pair = (Box<[u8]>, Box<[u8]>);
+
 /// A document or a group in a result.
 #[derive(Debug, Default)]
 pub(crate) struct Row {
@@ -27,10 +30,15 @@ pub(crate) struct Row {
     /// By slot.
     pub values: Vec<Value>,
     /// The names and values of all fields, if the request wants them.
-    pub fields: Vec<(Box<[u8]>, Box<[u8]>)>,
+    pub fields: Vec<Pair>,
 }
 
 impl Row {
+    /// About the work of copying its largest value, in the steps of a [`Guard`].
+    fn copy_step_count(&self) -> usize {
+        8 + self.values.iter().map(Value::bytes).max().unwrap_or(0) / 16
+    }
+
     /// About its memory.
     pub fn bytes(&self) -> usize {
         let fields_bytes: usize = self.fields.iter().map(|(name, value)| 64 + name.len() + value.len()).sum();
@@ -72,14 +80,17 @@ impl Step {
         guard.spend(rows.len() * ROW_STEP_COUNT)?;
         match self {
             Step::Apply(slot, expression) => {
+                let part_count = expression.part_count();
                 for row in &mut rows {
+                    guard.spend(part_count * row.copy_step_count())?;
                     row.values[*slot] = expression.evaluate(&row.values)?;
                     guard.hold(row.values[*slot].bytes())?;
                 }
             }
             Step::Filter(expression) => {
+                let part_count = expression.part_count();
                 for row in std::mem::take(&mut rows) {
-                    guard.spend(ROW_STEP_COUNT)?;
+                    guard.spend(part_count * row.copy_step_count())?;
                     if expression.evaluate(&row.values)?.is_true() {
                         rows.push(row);
                     }
@@ -128,11 +139,13 @@ fn group(
         for (slot, value) in slots.iter().zip(&members[0].0) {
             values[*slot] = value.clone();
         }
+        let group: &mut Row = groups.push_mut(Row { values, ..Row::default() });
+        guard.hold(group.bytes())?;
         for (reducer, slot) in reducers {
             guard.spend(rows.len() * ROW_STEP_COUNT)?;
-            values[*slot] = reducer.reduce(&rows, random);
+            group.values[*slot] = reducer.reduce(&rows, random);
+            guard.hold(group.values[*slot].bytes())?;
         }
-        guard.hold(groups.push_mut(Row { values, ..Row::default() }).bytes())?;
     }
     Ok(groups)
 }

@@ -13,6 +13,8 @@ use base::number::parse_f64;
 const FIELDS_MAX: usize = 1024;
 /// The most bytes of all arguments.
 const DEFINITION_BYTES_MAX: usize = 128 << 10;
+/// Each write copies the values of the fields that the `FILTER` names.
+const FILTER_PROPERTIES_MAX: usize = 64;
 
 impl Definition {
     /// Parses the arguments of FT.CREATE, from the name on.
@@ -21,7 +23,9 @@ impl Definition {
             return Err(invalid!("The definition of an index has at most {DEFINITION_BYTES_MAX} bytes"));
         }
         let mut stored = vec![STORED_VERSION];
-        all.iter().for_each(|argument| put_bytes(&mut stored, argument));
+        for argument in all {
+            put_bytes(&mut stored, argument);
+        }
         let mut arguments = Arguments(all);
         let mut definition = Definition {
             stored: stored.into(),
@@ -74,8 +78,15 @@ impl Definition {
     }
 
     fn parse_filter(&self, text: &[u8]) -> Result<Filter, Error> {
-        let mut properties = Vec::new();
+        let (mut properties, mut names) = (Vec::new(), Vec::<Vec<u8>>::new());
         let expression = expression::parse(text, &mut |name| {
+            if let Some(slot) = names.iter().position(|known| known == name) {
+                return Ok(slot);
+            }
+            if names.len() == FILTER_PROPERTIES_MAX {
+                return Err(invalid!("The FILTER of an index names at most {FILTER_PROPERTIES_MAX} fields"));
+            }
+            names.push(name.to_vec());
             let selector = self.field_named(name).map_or(name, |field| &self.fields[field].selector.text);
             properties.push((name != b"__key").then(|| Selector::parse(self.key_type, selector)).transpose()?);
             Ok(properties.len() - 1)

@@ -140,6 +140,11 @@ impl Extract {
         XxHash3_64::oneshot(&self.0)
     }
 
+    /// About the bytes of all values.
+    pub fn size(&self) -> usize {
+        self.0.len()
+    }
+
     pub fn score(&self) -> f32 {
         f32::from_le_bytes(*self.0.last_chunk().expect("a document was read"))
     }

@@ -77,8 +77,17 @@ impl Function {
         self.argument_counts.contains(&argument_count)
     }
 
-    pub fn call(&self, arguments: &[Value]) -> Result<Value, Error> {
-        (self.run)(arguments).ok_or_else(|| invalid!("Invalid arguments for the function `{}`", self.name))
+    pub fn call(&self, arguments: impl Iterator<Item = Result<Value, Error>>) -> Result<Value, Error> {
+        let refusal = || invalid!("Invalid arguments for the function `{}`", self.name);
+        let (mut values, mut bytes) = (Vec::new(), 0);
+        for argument in arguments {
+            bytes += values.push_mut(argument?).bytes();
+            // Only `format` takes any number of arguments, and it could not use so much.
+            if *self.argument_counts.end() == usize::MAX && 4 * FORMATTED_BYTES_MAX < bytes {
+                return Err(refusal());
+            }
+        }
+        (self.run)(&values).ok_or_else(refusal)
     }
 }
 
@@ -105,7 +114,17 @@ fn uppercase(text: &[u8]) -> Value {
 fn occurrence_count(text: &[u8], part: &[u8]) -> usize {
     let finder = memchr::memmem::Finder::new(part);
     let next_from = |from: usize| Some(from + finder.find(text.get(from..)?)?);
-    std::iter::successors(next_from(0), |at| next_from(at + 1)).count()
+    let Some(mut last) = next_from(0) else { return 0 };
+    let mut count = 1;
+    while let Some(next) = next_from(last + 1) {
+        let period = next - last;
+        (last, count) = (next, count + 1);
+        // After two that overlap, the end of `part` proves the next one. Comparing all of it each time would take quadratic time.
+        while period < part.len() && text[last + part.len()..].starts_with(&part[part.len() - period..]) {
+            (last, count) = (last + period, count + 1);
+        }
+    }
+    count
 }
 
 /// A negative offset counts from the end. A negative length leaves out that many bytes at the end.
@@ -113,6 +132,9 @@ fn substring(values: &[Value]) -> Option<Value> {
     let [Value::Text(text), Value::Number(offset), Value::Number(length)] = values else { return None };
     let within =
         |number: f64, count: usize| (if number < 0.0 { count as f64 + number } else { number } as usize).min(count);
+    if *offset < -(text.len() as f64) {
+        return Some(Value::text(&text[..0]));
+    }
     let rest = &text[within(*offset, text.len())..];
     Some(Value::text(&rest[..within(*length, rest.len())]))
 }

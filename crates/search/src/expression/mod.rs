@@ -45,6 +45,19 @@ pub(crate) enum Expression {
 }
 
 impl Expression {
+    /// The number of its parts. Each can copy a value of the row.
+    pub fn part_count(&self) -> usize {
+        1 + match self {
+            Expression::Constant(_) | Expression::Property(..) => 0,
+            Expression::Not(operand) | Expression::Exists(operand) => operand.part_count(),
+            Expression::Chain(first, others) => {
+                first.part_count() + others.iter().map(|(_, operand)| operand.part_count()).sum::<usize>()
+            }
+            Expression::Case(parts) => parts.iter().map(Expression::part_count).sum(),
+            Expression::Call(_, arguments) => arguments.iter().map(Expression::part_count).sum(),
+        }
+    }
+
     /// Its value for a row.
     pub fn evaluate(&self, row: &[Value]) -> Result<Value, Error> {
         Ok(match self {
@@ -59,9 +72,7 @@ impl Expression {
                 other => !other.evaluate(row)?.is_missing(),
             }),
             Expression::Case(parts) => parts[if parts[0].evaluate(row)?.is_true() { 1 } else { 2 }].evaluate(row)?,
-            Expression::Call(function, arguments) => {
-                function.call(&arguments.iter().map(|one| one.evaluate(row)).collect::<Result<Vec<_>, _>>()?)?
-            }
+            Expression::Call(function, arguments) => function.call(arguments.iter().map(|one| one.evaluate(row)))?,
             Expression::Chain(first, others) => {
                 let mut value = first.evaluate(row)?;
                 for (operator, operand) in others {
@@ -137,7 +148,11 @@ mod tests {
             ("'10' < 9", "0"),
             ("'10' < '9'", "1"),
             ("format('%s: %s%%', substr(@t, 1, -2), @n / 8)", "el: 0.5%"),
+            ("strlen(substr(@t, -1000, 2))", "0"),
             ("contains(@t, \"l\")", "2"),
+            ("contains('abababa ababa aba', 'aba')", "6"),
+            ("contains('aabaabaaabaa', 'aabaa')", "3"),
+            ("contains('abc', '')", "4"),
             ("timefmt(day(1700000000))", "2023-11-14T00:00:00Z"),
             ("parsetime('2023-11-14 01', '%Y-%m-%d %H')", "1699923600"),
             ("floor(geodistance('13.4,52.5', 2.35, 48.86) / 1000)", "876"),

@@ -196,7 +196,9 @@ mod tests {
     fn a_document_has_the_rows_that_were_pushed_for_it() {
         for documents in [&[0, 1, 2][..], &[0, 1, 1, 2], &[0, 2, 2, 5], &[3], &[]] {
             let mut rows = Rows::default();
-            documents.iter().for_each(|document| rows.push(*document));
+            for document in &documents {
+                rows.push(*document);
+            }
             for document in 0..7 {
                 let expected = (0..documents.len()).filter(|row| documents[*row] == document);
                 assert!(rows.of(document).eq(expected), "{documents:?} {document}");

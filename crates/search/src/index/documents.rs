@@ -1,6 +1,7 @@
 //! The documents of an index, by number and by key.
 
 use super::containers::{Renumbering, Slices, append, bytes_of, hash_of};
+use crate::document::Extract;
 use base::TimeMs;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -9,6 +10,10 @@ use std::collections::BTreeSet;
 const NEVER: i64 = i64::MAX;
 /// About the memory of an element of the set of deadlines.
 const DEADLINE_BYTES: usize = 28;
+/// The size of a document without a key and values.
+const EMPTY_SIZE: usize = 64;
+/// Hidden documents of a smaller size are not worth a compaction.
+const HIDDEN_SIZE_MIN: u64 = 4 << 10;
 
 #[derive(Clone, Copy)]
 struct Row {
@@ -25,6 +30,11 @@ struct Row {
 pub(crate) struct Documents {
     keys: Slices<u8>,
     rows: Vec<Row>,
+    /// The bytes of each document's key and indexed values, which stand for its share of the index's memory.
+    sizes: Vec<u32>,
+    /// Their sums.
+    live_size: u64,
+    hidden_size: u64,
     /// A bit for each number that is not hidden.
     live: Vec<u64>,
     /// Those numbers, by the hash of their keys.
@@ -49,6 +59,12 @@ impl Documents {
     #[inline]
     pub fn hidden_count(&self) -> u32 {
         self.end() - self.live_count()
+    }
+
+    /// Whether the hidden documents have a third of the size of all.
+    pub(super) fn is_sparse(&self) -> bool {
+        let is_worth = HIDDEN_SIZE_MIN <= self.hidden_size || (self.live_size == 0 && self.hidden_size != 0);
+        is_worth && self.live_size <= 2 * self.hidden_size
     }
 
     #[inline]
@@ -89,10 +105,10 @@ impl Documents {
     pub(super) fn put(
         &mut self,
         key: &[u8],
-        fingerprint: u64,
-        score: f32,
+        extract: &Extract,
         deadline: Option<TimeMs>,
     ) -> Option<(u32, Option<u32>)> {
+        let (fingerprint, score) = (extract.fingerprint(), extract.score());
         self.clock = self.clock.wrapping_add(1);
         let new = self.end();
         assert!(new < Renumbering::GONE, "a partition has no memory for so many documents");
@@ -117,6 +133,9 @@ impl Documents {
         };
         self.keys.push(key);
         append(&mut self.rows, &[Row { fingerprint, deadline_ms: NEVER, stamp: self.clock, score }]);
+        let size = u32::try_from(EMPTY_SIZE + key.len() + extract.size()).unwrap_or(u32::MAX);
+        append(&mut self.sizes, &[size]);
+        self.live_size += u64::from(size);
         self.show(new);
         self.set_deadline(new, deadline);
         Some((new, hidden))
@@ -143,6 +162,8 @@ impl Documents {
     fn hide(&mut self, number: u32) {
         self.live[number as usize / 64] &= !(1 << (number % 64));
         self.set_deadline(number, None);
+        let size = u64::from(self.sizes[number as usize]);
+        (self.live_size, self.hidden_size) = (self.live_size - size, self.hidden_size + size);
     }
 
     fn set_deadline(&mut self, number: u32, deadline: Option<TimeMs>) {
@@ -166,6 +187,9 @@ impl Documents {
         self.keys = self.keys.selected(renumbering.kept());
         self.rows = renumbering.kept().map(|number| self.rows[number]).collect();
         self.rows.shrink_to_fit();
+        self.sizes = renumbering.kept().map(|number| self.sizes[number]).collect();
+        self.sizes.shrink_to_fit();
+        self.hidden_size = 0;
         self.deadlines = self.deadlines.iter().map(|(at_ms, number)| (*at_ms, new(*number))).collect();
         self.numbers.iter_mut().for_each(|number| *number = new(*number));
         let keys = &self.keys;
@@ -176,7 +200,7 @@ impl Documents {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let lists_bytes = self.keys.bytes() + bytes_of(&self.rows) + bytes_of(&self.live);
+        let lists_bytes = self.keys.bytes() + bytes_of(&self.rows) + bytes_of(&self.sizes) + bytes_of(&self.live);
         lists_bytes + self.numbers.allocation_size() + self.deadlines.len() * DEADLINE_BYTES
     }
 }

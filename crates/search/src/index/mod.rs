@@ -1,7 +1,7 @@
 //! The part of an index that one partition has.
 //!
 //! Each document has a number, and numbers only grow. So every structure is appended to, and every list of documents is sorted.
-//! A document that changes gets a new number, and its old one is *hidden*. When a third of the numbers are hidden, a *compaction*
+//! A document that changes gets a new number, and its old one is *hidden*. When a third of the bytes are hidden, a *compaction*
 //! removes them, and numbers the rest anew.
 //!
 //! | file | what it holds |
@@ -42,9 +42,6 @@ pub(crate) use terms::Terms;
 pub(crate) use text::{FREQUENCY_PARTS, FieldFilter, Posting, Text};
 pub(crate) use vectors::Vectors;
 
-/// Fewer hidden documents are not worth a compaction.
-const HIDDEN_COUNT_MIN: u32 = 32;
-
 thread_local!(static EXTRACT: RefCell<Extract> = RefCell::default());
 
 /// What an index has of one field. The words of all `TEXT` fields are in one [`Text`] instead.
@@ -72,8 +69,8 @@ pub struct Index {
     pub(crate) text: Option<Box<Text>>,
     pub(crate) columns: Box<[Column]>,
     epoch: u64,
-    /// How often a document was refused, and the key and the reason of the last one.
-    failures: Option<Box<(u64, Box<[u8]>, String)>>,
+    /// How often a document was refused, and the last one.
+    failures: Option<Box<(u64, summary::Failure)>>,
 }
 
 impl std::fmt::Debug for Index {
@@ -118,9 +115,7 @@ impl Index {
         EXTRACT.with_borrow_mut(|extract| {
             match extract.read(&self.definition, key, document).map_err(|bad| bad.to_string()) {
                 Ok(true) => {
-                    if let Some((number, hidden)) =
-                        self.documents.put(key, extract.fingerprint(), extract.score(), deadline)
-                    {
+                    if let Some((number, hidden)) = self.documents.put(key, extract, deadline) {
                         self.note_hidden(hidden);
                         self.add_values(number, extract);
                     }
@@ -129,7 +124,8 @@ impl Index {
                 Err(reason) => {
                     self.remove(key);
                     let count = self.failures.as_ref().map_or(0, |failures| failures.0);
-                    self.failures = Some(Box::new((count + 1, key[..key.len().min(256)].into(), reason)));
+                    self.failures =
+                        Some(Box::new((count + 1, (key[..key.len().min(256)].into(), reason.as_bytes().into()))));
                 }
             }
             extract.shrink();
@@ -209,9 +205,7 @@ impl Index {
     }
 
     fn compact_if_sparse(&mut self) {
-        let hidden_count = self.documents.hidden_count();
-        let is_sparse = HIDDEN_COUNT_MIN <= hidden_count && self.documents.live_count() <= 2 * hidden_count;
-        if is_sparse || (0 < hidden_count && self.documents.live_count() == 0) {
+        if self.documents.is_sparse() {
             let renumbering = self.documents.compact();
             self.text.iter_mut().for_each(|text| text.compact(&renumbering));
             self.columns.iter_mut().for_each(|column| column.compact(&renumbering));

@@ -20,9 +20,12 @@ pub struct Summary {
     pub(crate) vector_bytes: u64,
     pub(crate) sortable_bytes: u64,
     pub(crate) failure_count: u64,
-    /// The key and the reason of a recent failure.
-    pub(crate) failure: Option<(Box<[u8]>, Box<[u8]>)>,
+    /// A recent one.
+    pub(crate) failure: Option<Failure>,
 }
+
+/// The key of a document that was refused, and the reason.
+pub(crate) type Failure = (Box<[u8]>, Box<[u8]>);
 
 impl Summary {
     /// Adds one partition.
@@ -46,9 +49,9 @@ impl Summary {
                 }
             } as u64;
         }
-        if let Some((count, key, reason)) = index.failures.as_deref() {
+        if let Some((count, failure)) = index.failures.as_deref() {
             self.failure_count += count;
-            self.failure = Some((key.clone(), reason.as_bytes().into()));
+            self.failure = Some(failure.clone());
         }
     }
 

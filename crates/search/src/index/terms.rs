@@ -19,7 +19,7 @@ enum Head<T> {
 
 /// Terms and their items. Each term has an ID, and IDs only grow.
 pub(crate) struct Terms<T> {
-    terms: Slices<u8>,
+    texts: Slices<u8>,
     ids: HashTable<u32>,
     order: LazyOrder,
     heads: Vec<Head<T>>,
@@ -30,8 +30,8 @@ pub(crate) struct Terms<T> {
 
 impl<T> Default for Terms<T> {
     fn default() -> Self {
-        let (terms, ids, order, heads, lists) = Default::default();
-        Terms { terms, ids, order, heads, lists, list_bytes: 0, item_count: 0 }
+        let (texts, ids, order, heads, lists) = Default::default();
+        Terms { texts, ids, order, heads, lists, list_bytes: 0, item_count: 0 }
     }
 }
 
@@ -47,7 +47,7 @@ impl<T: Copy> Terms<T> {
 
     #[inline]
     pub fn term(&self, id: u32) -> &[u8] {
-        self.terms.get(id as usize)
+        self.texts.get(id as usize)
     }
 
     #[inline]
@@ -66,13 +66,13 @@ impl<T: Copy> Terms<T> {
     /// Appends an item to a term, unless `merge` takes it into the last one and returns true. Returns the ID of the term.
     #[inline]
     pub(super) fn add(&mut self, term: &[u8], item: T, merge: impl FnOnce(&mut T) -> bool) -> u32 {
-        let terms = &self.terms;
+        let terms = &self.texts;
         let is_term = |id: &u32| terms.get(*id as usize) == term;
         let id = match self.ids.entry(hash_of(term), is_term, |id| hash_of(terms.get(*id as usize))) {
             Entry::Occupied(entry) => *entry.get(),
             Entry::Vacant(entry) => {
                 entry.insert(self.heads.len() as u32);
-                self.terms.push(term);
+                self.texts.push(term);
                 append(&mut self.heads, &[Head::One(item)]);
                 self.item_count += 1;
                 return self.count() - 1;
@@ -114,7 +114,7 @@ impl<T: Copy> Terms<T> {
         guard: &Guard<'_>,
         each: &mut dyn FnMut(u32),
     ) -> Result<(), Error> {
-        let count = self.terms.count();
+        let count = self.texts.count();
         let mut scanned = first_id as usize..count;
         match pattern {
             Pattern::Exact(term) => {
@@ -122,7 +122,7 @@ impl<T: Copy> Terms<T> {
                 return guard.spend(pattern.step_count());
             }
             Pattern::Prefix(prefix) if first_id == 0 => {
-                let terms = &self.terms;
+                let terms = &self.texts;
                 self.order.refresh(count, &|one, other| terms.get(one).cmp(terms.get(other)));
                 let place =
                     |id| if terms.get(id).starts_with(prefix) { Ordering::Equal } else { terms.get(id).cmp(prefix) };
@@ -134,7 +134,7 @@ impl<T: Copy> Terms<T> {
             _ => {}
         }
         guard.spend(scanned.len() * pattern.step_count())?;
-        scanned.filter(|id| pattern.matches(self.terms.get(*id))).for_each(|id| each(id as u32));
+        scanned.filter(|id| pattern.matches(self.texts.get(*id))).for_each(|id| each(id as u32));
         Ok(())
     }
 
@@ -157,6 +157,6 @@ impl<T: Copy> Terms<T> {
 
     pub fn bytes(&self) -> usize {
         let lists_bytes = bytes_of(&self.heads) + bytes_of(&self.lists) + self.list_bytes;
-        self.terms.bytes() + self.ids.allocation_size() + self.order.bytes() + lists_bytes
+        self.texts.bytes() + self.ids.allocation_size() + self.order.bytes() + lists_bytes
     }
 }

@@ -167,12 +167,13 @@ impl Text {
     /// Whether one value in these fields of a document has these words in a row.
     pub fn has_phrase(&self, document: u32, ids: &[u32], fields: TextFields) -> bool {
         let tokens = self.tokens.get(document as usize);
-        let is_in_fields = |at: usize| {
-            tokens[..at].iter().rfind(|token| **token & MARK != 0).is_some_and(|mark| fields >> (mark & !MARK) & 1 == 1)
-        };
-        let is_start =
-            |(at, token): (usize, &u32)| *token == ids[0] && tokens[at..].starts_with(ids) && is_in_fields(at);
-        tokens.iter().enumerate().any(is_start)
+        let mut is_in_fields = false;
+        tokens.iter().enumerate().any(|(at, token)| {
+            if token & MARK != 0 {
+                is_in_fields = fields >> (token & !MARK) & 1 == 1;
+            }
+            *token == ids[0] && is_in_fields && tokens[at..].starts_with(ids)
+        })
     }
 
     pub(super) fn compact(&mut self, documents: &Renumbering) {

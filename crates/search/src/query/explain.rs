@@ -58,7 +58,7 @@ impl Explanation<'_> {
                 query.tags[*tags].patterns.iter().for_each(|pattern| this.line(&pattern.to_string()));
             }),
             Node::Range { field, ends: [low, high] } => {
-                self.line(&format!("NUMERIC {{{low:.6} <= @{} <= {high:.6}}}", self.name(*field)))
+                self.line(&format!("NUMERIC {{{low:.6} <= @{} <= {high:.6}}}", self.name(*field)));
             }
             Node::Circle { field, center, meters } => {
                 self.line(&format!(
@@ -69,7 +69,7 @@ impl Explanation<'_> {
                 ));
             }
             Node::Ball { target, radius } => {
-                self.line(&format!("VECTOR_RANGE {radius} @{}", self.name(query.targets[*target].field)))
+                self.line(&format!("VECTOR_RANGE {radius} @{}", self.name(query.targets[*target].field)));
             }
             Node::Missing { field } => self.line(&format!("ISMISSING{{{}}}", self.name(*field))),
             Node::Keys(keys) => self.line(&format!("IDS {{{} keys}}", keys.len())),

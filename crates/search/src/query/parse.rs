@@ -53,7 +53,7 @@ impl Query {
         let is_searched = |field: &Field| options.fields.is_empty() || options.fields.contains(&&*field.name);
         let (words, tags, targets, ranged_fields) = Default::default();
         let mut parser = Parser {
-            scanner: Scanner { text, at: 0, dialect: options.dialect, parameters: options.parameters },
+            scanner: Scanner::new(text, options.dialect, options.parameters),
             definition,
             options,
             query: Query { root: Node::Nothing, words, tags, targets, nearest: None, ranged_fields },
@@ -199,7 +199,9 @@ impl Parser<'_> {
         let start = self.scanner.at;
         let mut text = self.scanner.quoted()?;
         if text.starts_with(b"$") {
-            text = Scanner { at: start + 1, ..self.scanner }.parameter()?;
+            let end = std::mem::replace(&mut self.scanner.at, start + 1);
+            text = self.scanner.parameter()?;
+            self.scanner.at = end;
         }
         // Only the star and the question mark are special.
         let mut glob = Vec::new();

@@ -6,12 +6,16 @@ use crate::text::is_word_byte;
 /// The bytes that have a meaning outside brackets. Other punctuation only separates words.
 const OPERATORS: &[u8] = b"(){}[]|-~@%*\"$:;";
 
+/// Each use of a parameter is copied, so a short query could otherwise take any amount of memory.
+const PARAMETER_BYTES_MAX: usize = 16 << 20;
+
 pub(super) struct Scanner<'a> {
     pub text: &'a [u8],
     pub at: usize,
     pub dialect: u8,
-    /// Names and values, in turn.
-    pub parameters: &'a [&'a [u8]],
+    parameters: foldhash::HashMap<&'a [u8], &'a [u8]>,
+    /// The lengths of the parameters that were read, once for each use.
+    parameter_bytes: usize,
 }
 
 /// Removes the backslashes before punctuation and whitespace.
@@ -26,6 +30,12 @@ pub(super) fn unescape(mut text: &[u8]) -> Vec<u8> {
 }
 
 impl<'a> Scanner<'a> {
+    /// `parameters` are names and values, in turn.
+    pub fn new(text: &'a [u8], dialect: u8, parameters: &[&'a [u8]]) -> Scanner<'a> {
+        let parameters = parameters.as_chunks().0.iter().rev().map(|[name, value]| (*name, *value)).collect();
+        Scanner { text, at: 0, dialect, parameters, parameter_bytes: 0 }
+    }
+
     pub fn rest(&self) -> &'a [u8] {
         &self.text[self.at..]
     }
@@ -130,8 +140,13 @@ impl<'a> Scanner<'a> {
         let start = self.at;
         self.expect("$")?;
         let name = self.word()?;
-        match self.parameters.as_chunks().0.iter().find(|[known, _]| **known == *name) {
-            Some([_, value]) => Ok(value),
+        let value = self.parameters.get(&name[..]).copied();
+        self.parameter_bytes += value.map_or(0, <[u8]>::len);
+        match value {
+            _ if PARAMETER_BYTES_MAX < self.parameter_bytes => {
+                Err(invalid!("The parameters in a query have at most {PARAMETER_BYTES_MAX} bytes, counting each use"))
+            }
+            Some(value) => Ok(value),
             None if self.dialect == 1 => Err(self.error_at(start)),
             None => Err(invalid!("No such parameter `{}`", shown(&name))),
         }

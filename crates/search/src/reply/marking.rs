@@ -43,7 +43,9 @@ fn add_wanted_words<'r>(request: &'r Request, node: &Node, words: &mut Vec<&'r W
         Node::Word(word) => words.push(&request.query.words[*word]),
         Node::Phrase(range) => words.extend(&request.query.words[range.clone()]),
         Node::And(children, _) | Node::Or(children) => {
-            children.iter().for_each(|child| add_wanted_words(request, child, words))
+            for child in children {
+                add_wanted_words(request, child, words);
+            }
         }
         Node::Optional(child) | Node::Weighted(_, child) => add_wanted_words(request, child, words),
         _ => {}

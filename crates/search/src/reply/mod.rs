@@ -58,7 +58,9 @@ impl Answer {
             Answer::Summary(summary) => info::put_info(definition, &summary, reply),
             Answer::Tags(tags) => {
                 reply.set(tags.len());
-                tags.iter().for_each(|tag| reply.bulk(tag));
+                for tag in &tags {
+                    reply.bulk(tag);
+                }
             }
             Answer::Found(request, found) if request.is_profiled => {
                 if reply.protocol() == Protocol::Resp3 {

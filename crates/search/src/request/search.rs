@@ -58,7 +58,7 @@ pub(super) fn parse<'a>(mut common: Common<'a>, mut arguments: Arguments<'a>) ->
             "INFIELDS" => common.options.fields = arguments.list(&option)?,
             "RETURN" => returned = Some(arguments.list(&option)?),
             "SORTBY" => {
-                sort = Some((bare(arguments.operand(&option)?), !arguments.take("ASC") && arguments.take("DESC")))
+                sort = Some((bare(arguments.operand(&option)?), !arguments.take("ASC") && arguments.take("DESC")));
             }
             "LIMIT" => {
                 let skipped_count = arguments.count(&option)?;
@@ -80,7 +80,9 @@ pub(super) fn parse<'a>(mut common: Common<'a>, mut arguments: Arguments<'a>) ->
     listing.has_content &= returned.is_none_or(|names| !names.is_empty());
     let has_content = listing.has_content;
     let mut query = common.parse_query()?;
-    conditions.into_iter().for_each(|condition| query.restrict(condition));
+    for condition in conditions {
+        query.restrict(condition);
+    }
     let form = common.form(Form::Text);
     let mut request = common.into_request(query, Output::Documents(listing));
     request.page = page;

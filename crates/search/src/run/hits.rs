@@ -28,7 +28,7 @@ impl Hit {
 }
 
 pub(super) struct Hits {
-    hits: Vec<Hit>,
+    kept: Vec<Hit>,
     count_max: usize,
     is_descending: bool,
     is_nearest: bool,
@@ -40,7 +40,7 @@ impl Hits {
     pub fn new(request: &Request) -> Hits {
         let nearest = request.query.nearest;
         Hits {
-            hits: Vec::new(),
+            kept: Vec::new(),
             count_max: nearest.map_or(request.page.end, |nearest| nearest.count),
             is_descending: request.is_descending && nearest.is_none(),
             is_nearest: nearest.is_some(),
@@ -90,9 +90,9 @@ impl Hits {
         if self.threshold.is_none() {
             guard.hold(2 * (size_of::<Hit>() + hit.row.key.len() + hit.rank.bytes()))?;
         }
-        self.hits.push(hit);
+        self.kept.push(hit);
         let spare_count = if self.threshold.is_some() { self.count_max } else { 0 };
-        if self.count_max.saturating_add(spare_count) <= self.hits.len() {
+        if self.count_max.saturating_add(spare_count) <= self.kept.len() {
             self.keep_best();
         }
         Ok(())
@@ -104,31 +104,31 @@ impl Hits {
         let compare = |one: &Hit, other: &Hit| -> Ordering {
             one.rank.rank().compare(other.rank.rank(), is_descending).then_with(|| one.row.key.cmp(&other.row.key))
         };
-        self.hits.select_nth_unstable_by(position, compare);
+        self.kept.select_nth_unstable_by(position, compare);
     }
 
     fn keep_best(&mut self) {
-        if let Some(last) = self.count_max.checked_sub(1).filter(|last| *last < self.hits.len()) {
+        if let Some(last) = self.count_max.checked_sub(1).filter(|last| *last < self.kept.len()) {
             self.select(last);
-            self.threshold = Some((self.hits[last].rank.clone(), self.hits[last].row.key.clone()));
+            self.threshold = Some((self.kept[last].rank.clone(), self.kept[last].row.key.clone()));
         }
-        self.hits.truncate(self.count_max);
+        self.kept.truncate(self.count_max);
     }
 
     /// The best hits, by partition.
     pub fn by_part(&mut self) -> &mut [Hit] {
         self.keep_best();
-        self.hits.sort_unstable_by_key(|hit| hit.part);
-        &mut self.hits
+        self.kept.sort_unstable_by_key(|hit| hit.part);
+        &mut self.kept
     }
 
     /// As [`Hits::by_part`]. All but the best `skipped_count` then need rows.
     pub fn page(&mut self, skipped_count: usize) -> &mut [Hit] {
         self.keep_best();
-        if (1..self.hits.len()).contains(&skipped_count) {
+        if (1..self.kept.len()).contains(&skipped_count) {
             self.select(skipped_count);
         }
-        for (position, hit) in self.hits.iter_mut().enumerate() {
+        for (position, hit) in self.kept.iter_mut().enumerate() {
             hit.is_on_page = skipped_count <= position;
         }
         self.by_part()
@@ -136,11 +136,11 @@ impl Hits {
 
     /// Removes the stale hits. Returns false if matches were discarded that could take their places.
     pub fn remove_stale(&mut self) -> bool {
-        self.hits.retain(|hit| !hit.is_stale);
+        self.kept.retain(|hit| !hit.is_stale);
         self.threshold.is_none()
     }
 
     pub fn into_rows(self) -> Vec<Row> {
-        self.hits.into_iter().filter(|hit| hit.is_on_page).map(|hit| hit.row).collect()
+        self.kept.into_iter().filter(|hit| hit.is_on_page).map(|hit| hit.row).collect()
     }
 }

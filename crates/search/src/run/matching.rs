@@ -23,6 +23,12 @@ pub(super) struct Matcher<'a> {
 /// The documents to test: some live ones of the matcher's range, or with `None` all of them.
 type Within<'w> = Option<&'w [u32]>;
 
+/// Puts the documents of a source into an empty vector.
+type Fill<'f, T> = dyn Fn(&T, &mut Vec<u32>) -> Result<(), Error> + 'f;
+
+/// Returns the documents that pass the test with a number.
+type Test<'f> = dyn Fn(usize, Within<'_>) -> Result<Vec<u32>, Error> + 'f;
+
 impl<'a> Matcher<'a> {
     /// The documents that match, in ascending order.
     pub fn matching(&self, node: &Node, within: Within<'_>) -> Result<Vec<u32>, Error> {
@@ -150,7 +156,7 @@ impl<'a> Matcher<'a> {
         found.reserve(count);
         if let Some(documents) = within {
             each_common(items, &document_of, documents, |_, item| {
-                found.extend(is_wanted(item).then(|| document_of(item)))
+                found.extend(is_wanted(item).then(|| document_of(item)));
             });
             return Ok(());
         }
@@ -173,11 +179,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// The union of the lists that `fill` puts into an empty vector.
-    fn union_of<T>(
-        &self,
-        sources: &[T],
-        fill: &dyn Fn(&T, &mut Vec<u32>) -> Result<(), Error>,
-    ) -> Result<Vec<u32>, Error> {
+    fn union_of<T>(&self, sources: &[T], fill: &Fill<'_, T>) -> Result<Vec<u32>, Error> {
         let mut found = Vec::new();
         if sources.len() < 2 {
             return sources.iter().try_for_each(|source| fill(source, &mut found)).map(|()| found);
@@ -204,7 +206,7 @@ impl<'a> Matcher<'a> {
     fn passing_all(
         mut tests: SmallVec<[(usize, usize); 8]>,
         within: Within<'_>,
-        run: &dyn Fn(usize, Within<'_>) -> Result<Vec<u32>, Error>,
+        run: &Test<'_>,
     ) -> Result<Vec<u32>, Error> {
         tests.sort_unstable();
         let mut found = if tests[0].0 == 0 { Vec::new() } else { run(tests[0].1, within)? };

@@ -321,7 +321,7 @@ fn collect(
             source => {
                 guard.spend(READ_STEP_COUNT)?;
                 let mut read = |content: Option<Document<'_>>| {
-                    value = value_of(request, source, scored.index, document, score, content)
+                    value = value_of(request, source, scored.index, document, score, content);
                 };
                 if source.reads_document() {
                     part.read(scored.index.documents.key(document), &mut |content| read(Some(content)))?;

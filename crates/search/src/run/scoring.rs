@@ -110,7 +110,9 @@ impl Statistics {
                 .for_each(|(score, document)| *score *= matcher.index.documents.score(*document));
         }
         if scorer == Scorer::Bm25Tanh {
-            scores.iter_mut().for_each(|score| *score = (*score / TANH_SCALE).tanh());
+            for score in &mut scores {
+                *score = (*score / TANH_SCALE).tanh();
+            }
         }
         Ok(scores)
     }
