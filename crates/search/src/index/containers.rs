@@ -196,7 +196,7 @@ mod tests {
     fn a_document_has_the_rows_that_were_pushed_for_it() {
         for documents in [&[0, 1, 2][..], &[0, 1, 1, 2], &[0, 2, 2, 5], &[3], &[]] {
             let mut rows = Rows::default();
-            for document in &documents {
+            for document in documents {
                 rows.push(*document);
             }
             for document in 0..7 {

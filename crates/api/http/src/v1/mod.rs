@@ -4,6 +4,7 @@
 //! |-------------------|--------------------------------------------------|
 //! | `routes.rs`       | the table of all routes                          |
 //! | `parameters.rs`   | parameters that several routes share             |
+//! | `statuses.rs`     | the statuses that several routes share           |
 //! | `route.rs`        | the types of that table                          |
 //! | `routing.rs`      | finds the route of a request                     |
 //! | `validation.rs`   | refuses options that must not be ignored         |
@@ -57,6 +58,7 @@ pub mod routing;
 mod run;
 mod search;
 mod share;
+mod statuses;
 mod subscribe;
 mod validation;
 

@@ -15,25 +15,12 @@ use super::parameters::{
 };
 use super::route::parameter;
 pub use super::route::{Action, ArgSource, Location, Parameter, ReplyFormat, Route};
+pub use super::statuses::COMMON_STATUSES;
+use super::statuses::{CHANGED, DOCUMENTS, DONE, EVENTS, FAILED, OK_BYTES, OK_JSON, RESULT, RESULTS};
 use crate::request::Method;
 
 const JSON: Option<&str> = Some("application/json");
 const BYTES: Option<&str> = Some("application/octet-stream");
-
-/// Statuses that all routes can return.
-pub const COMMON_STATUSES: &[(u16, &str)] = &[
-    (400, "The request is invalid; `detail` gives the reason."),
-    (401, "The credentials are missing or invalid."),
-    (403, "Permission denied."),
-    (404, "The resource does not exist."),
-    (408, "The request timed out."),
-    (409, "The key has another type, or the server's state does not allow the request."),
-    (413, "The body is larger than proto-max-bulk-len; blobs have no such limit."),
-    (415, "The body has a Content-Encoding."),
-    (429, "The user has exceeded a quota of connections or requests."),
-    (503, "The server is temporarily unavailable."),
-    (507, "Memory or disk is full, or a quota would be exceeded."),
-];
 
 /// Default values for rows.
 pub(super) const ROW: Route = Route {
@@ -46,22 +33,6 @@ pub(super) const ROW: Route = Route {
     statuses: &[],
     may_wait: false,
 };
-
-const OK_JSON: &[(u16, &str)] = &[(200, "JSON; bytes that are not text are `{\"base64\": …}`.")];
-const OK_BYTES: &[(u16, &str)] = &[(200, "The bytes, or JSON if `Accept` asks for it.")];
-const DONE: &[(u16, &str)] = &[(204, "The request succeeded.")];
-const FAILED: (u16, &str) = (412, "The precondition failed.");
-const CHANGED: &[(u16, &str)] = &[(204, "The document was changed. The ETag is its version."), FAILED];
-const RESULT: &[(u16, &str)] = &[(200, "`{\"result\": …}`; errors are `{\"error\": …}`.")];
-const RESULTS: &[(u16, &str)] = &[(200, "A list of `{\"result\": …}` and `{\"error\": …}`, one for each command.")];
-
-const EVENTS: &[(u16, &str)] =
-    &[(200, "A stream of server-sent events, with a heartbeat comment after 15 seconds without events.")];
-const DOCUMENTS: &[(u16, &str)] = &[
-    (200, "The API description, with its version as the ETag."),
-    (304, "Not modified."),
-    (412, "The If-Match precondition failed."),
-];
 
 use ArgSource::{Body, Elements, Is, Pairs, PairsReversed, Path, Query};
 
