@@ -39,13 +39,15 @@ fn ensure_addable(call: &Call<'_>, row: IndexRow, name: &[u8]) -> Result<(), Err
     Ok(())
 }
 
-/// Stores a definition. A small index is built at once.
+/// Stores a definition. A small index is built at once, unless an abort could undo the definition.
 fn store(call: &mut Call<'_>, definition: &Definition) -> Result<Flow, Error> {
     ensure_permitted(call, definition, KeyUse::RO_ACCESS)?;
     call.ensure_below_quota()?;
     call.tx.set_index_row(IndexRow::Definition, definition.name(), Some(definition.stored()));
     // The next search reports whatever fails here.
-    if let Ok(Some(definition)) = call.tx.definition(definition.name()) {
+    if !call.is_undoable()
+        && let Ok(Some(definition)) = call.tx.definition(definition.name())
+    {
         _ = call.tx.index_parts(&definition).catch_up(4 * STEP_WORK);
     }
     done(call)

@@ -175,9 +175,9 @@ impl<'c> Call<'c> {
         // SORT, MOVE, HUSTDB and annotations use keys that are not named, or are in another database.
         let reaches_further =
             spec.flags.has(Flags::MOVABLEKEYS) || (spec.group == Group::Generic && !spec.flags.has(Flags::BLIND));
-        // FLUSHDB, and the commands on jobs and blobs, look up further keys, which may be cold.
-        let finds_keys =
-            matches!(spec.group, Group::Server | Group::Queue | Group::Blob) && tx.keyspace().has_cold_keys();
+        // FLUSHDB, and the commands on jobs, blobs and indexes, look up further keys, which may be cold.
+        let finds_keys = matches!(spec.group, Group::Server | Group::Queue | Group::Blob | Group::Search)
+            && tx.keyspace().has_cold_keys();
         if has_deadlines || reaches_further || finds_keys || tx.keyspace().interests().follows_annotations() {
             return Ok(true);
         }
