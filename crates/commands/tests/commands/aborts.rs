@@ -25,8 +25,11 @@ const IRREVERSIBLE: [&str; 4] = ["accesskey", "cluster", "function", "hustdb"];
 const LIMIT: [&str; 4] = ["select 15", "qset full maxlen 1", "addjob full one 0", "addjob full two 0"];
 
 /// They show counters and orders that a dump does not.
-const PROBES: [&str; 7] = [
+const PROBES: [&str; 10] = [
     "dbsize",
+    "ft.search first x|y|1|2 nocontent withscores",
+    "ft.search other * nocontent",
+    "ft.tagvals words g",
     "qstat q",
     "qpeek q 100",
     "qpeek q -100",

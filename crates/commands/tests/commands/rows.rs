@@ -25,8 +25,9 @@ fn scripts_cannot_change_a_node() {
     changes.sort();
     let expected = "acl|deluser acl|load acl|log acl|save acl|setuser auth backup bgrewriteaof bgsave client|kill \
                     client|pause client|unpause cluster|failover commandlog|reset compact config|resetstat config|rewrite \
-                    config|set debug|set-active-expire demote hello hotkeys|reset hotkeys|start hotkeys|stop latency|reset \
-                    monitor promote quota|del quota|set reset save scrub shutdown slowlog|reset userpolicy|del userpolicy|set";
+                    config|set debug|set-active-expire demote ft.config|set hello hotkeys|reset hotkeys|start hotkeys|stop \
+                    latency|reset monitor promote quota|del quota|set reset save scrub shutdown slowlog|reset \
+                    userpolicy|del userpolicy|set";
     assert_eq!(changes.join(" "), expected);
 }
 

@@ -71,6 +71,16 @@ pub const TEMPLATES: &[(&str, &str)] = &[
     ("fcall", "Set 1 key value|Both 2 key key value|Both 0 key key value"),
     ("flushall", "|ASYNC"),
     ("flushdb", "|SYNC"),
+    ("ft.aliasadd", "alias index"),
+    ("ft.aliasdel", "alias"),
+    ("ft.aliasupdate", "alias index"),
+    ("ft.alter", "index SCHEMA ADD field TAG|index SCHEMA ADD field AS N NUMERIC"),
+    (
+        "ft.create",
+        "index SCHEMA field TEXT|index PREFIX 1 hash SCHEMA field TAG|index ON JSON SCHEMA $.a[0] AS N NUMERIC",
+    ),
+    ("ft.drop", "index|index KEEPDOCS"),
+    ("ft.dropindex", "index|index DD"),
     (
         "function",
         "LOAD library|LOAD REPLACE library|DELETE libname|FLUSH|RESTORE libraries|RESTORE libraries REPLACE|RESTORE libraries FLUSH",
@@ -258,6 +268,8 @@ pub const TEMPLATES: &[(&str, &str)] = &[
 
 /// What is there before the random commands: what takes too many of them to come about by chance.
 const BEGINNING: &[&str] = &[
+    "ft.create words schema f text g tag",
+    "ft.aliasadd first words",
     "blob create photos",
     "blob begin photos film",
     r#"blob setconfig photos lifecycle '{"Rules":[{"Status":"Enabled","Expiration":{"Date":"1970-01-01"}}]}'"#,
@@ -338,6 +350,8 @@ pub fn token(word: &'static str) -> BoxedStrategy<Vec<u8>> {
         "secs_at" => number(START_MS / 1_000 - 1..START_MS / 1_000 + 12),
         "ms_at" => number(START_MS - 500..START_MS + 12_000),
         "library" => one_of(&LIBRARIES),
+        "index" => one_of(&["words", "other"]),
+        "alias" => one_of(&["first", "second"]),
         "libname" => one_of(&["one", "two"]),
         "libraries" => select(LIBRARIES.map(|code| library_payload(&[code])).to_vec()).boxed(),
         "payload" => select(payloads()).boxed(),

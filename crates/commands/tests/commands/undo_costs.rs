@@ -295,6 +295,17 @@ const FILTERS: Subject = Subject {
     ],
 };
 
+/// An index that is built takes memory for its documents, so these cover no key.
+const INDEXES: Subject = Subject {
+    setup: &["hset k field:# v", "ft.create kept prefix 1 none schema f tag"],
+    is_pageable: false,
+    lines: &[
+        "ft.aliasadd alias kept; ft.aliasupdate alias kept; ft.aliasdel alias",
+        "ft.create new prefix 1 none schema f tag; ft.alter new schema add g tag; ft.dropindex new",
+        "ft.create new prefix 1 none schema f tag; ft.drop new",
+    ],
+};
+
 const BLOBS: Subject = Subject {
     setup: &["blob create photos", "blob put photos # v"],
     is_pageable: false,
@@ -460,6 +471,7 @@ subjects! {
     leased_jobs: LEASED_JOBS,
     documents: DOCUMENTS,
     filters: FILTERS,
+    indexes: INDEXES,
     blobs: BLOBS,
 }
 

@@ -49,7 +49,7 @@ const COMMANDS: &[&str] = &[
 ];
 /// Commands of which this release has only some subcommands.
 const CONTAINERS: [&str; 3] = ["cluster", "module", "sentinel"];
-const CATEGORIES: [&str; 7] = ["array", "cms", "cuckoo", "search", "tdigest", "timeseries", "topk"];
+const CATEGORIES: [&str; 6] = ["array", "cms", "cuckoo", "tdigest", "timeseries", "topk"];
 
 /// Whether `name`, or `name|subcommand`, is a command of another server but not of this one.
 pub(super) fn is_foreign_command(table: &Table, name: &[u8]) -> bool {
@@ -90,8 +90,7 @@ mod tests {
 
     #[test]
     fn what_other_servers_have_is_told_from_what_nobody_has() {
-        let text =
-            "user a on +@all -sentinel (+FT.SEARCH ~k) -@search +get +sentinel|masters -nosuch +@nosuch -vadd >-vadd";
-        assert_eq!(foreign_rules(table(), text), ["+FT.SEARCH", "-@search", "+sentinel|masters", "-vadd"]);
+        let text = "user a on +@all -sentinel (+TS.ADD ~k) -@topk -@search +get +sentinel|masters -nosuch +@nosuch -vadd >-vadd";
+        assert_eq!(foreign_rules(table(), text), ["+TS.ADD", "-@topk", "+sentinel|masters", "-vadd"]);
     }
 }
