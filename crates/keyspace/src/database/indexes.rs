@@ -36,6 +36,8 @@ const BYTES_PER_WORK: usize = 64;
 const DISK_WORK: usize = 100;
 /// A larger buffer of notes is freed after its batch.
 const KEPT_NOTES_BYTES_MAX: usize = 4 << 10;
+/// A smaller part is freed under the lock, so that a transaction that changes many definitions does not collect them.
+const FREED_AT_ONCE_BYTES_MAX: usize = 4 << 10;
 /// About the memory of a waiting key.
 const WAITING_BYTES: usize = 96;
 
@@ -258,7 +260,7 @@ impl Database {
         self.indexes.as_ref().map_or(0, |indexes| indexes.bytes + indexes.waiting.len() * WAITING_BYTES)
     }
 
-    /// Gives it a part for each definition. Returns the parts that it no longer needs.
+    /// Gives it a part for each definition. Returns the large parts that it no longer needs, to be freed without the lock.
     pub(crate) fn follow(&mut self, definitions: &Definitions) -> Vec<Index> {
         if self.definitions().map_or(definitions.is_empty(), |own| Arc::ptr_eq(own, definitions)) {
             return Vec::new();
@@ -280,7 +282,7 @@ impl Database {
         let definitions = Arc::clone(definitions);
         self.indexes =
             (!parts.is_empty()).then(|| Box::new(Indexes { definitions, parts, notes, last_note, waiting, bytes }));
-        old.into_iter().map(|part| part.index).collect()
+        old.into_iter().filter(|part| FREED_AT_ONCE_BYTES_MAX < part.bytes).map(|part| part.index).collect()
     }
 
     /// Empties its part of an index, and gives it a state. Returns what it had.
