@@ -12,6 +12,7 @@ from tests.harness import Connection, Refused, encode
 from tests.permissions.driver import (
     ADMIN_ONLY,
     ANONYMOUS,
+    CANARY,
     KEYLESS,
     LISTING,
     LOGIN,
@@ -29,8 +30,9 @@ from tests.permissions.driver import (
 
 TABLE = {
     PUBLIC: f"AUTH admin {PASSWORD}; HELLO 2 AUTH admin {PASSWORD}; QUIT; RESET",
-    LOGIN: "DBSIZE; LOLWUT; *KEYS *; *RANDOMKEY; *SCAN 0 COUNT 1000",
+    LOGIN: "DBSIZE; LOLWUT; *KEYS *; *RANDOMKEY; *SCAN 0 COUNT 1000; !FT.CURSOR|READ hashes 1; !FT.CURSOR|DEL hashes 1",
     LISTING: """
+        FT._LIST
         BLOB|BUCKETS; QSCAN 0 BUSYLOOP; MEMORY|LARGEST 0 COUNT 1000 MATCH c*; MEMORY|PREFIXES
         HUSTDB|TABLES; HUSTDB|ITEMS $file 0 1000 0 1024 VALUES
     """,
@@ -56,7 +58,7 @@ TABLE = {
         ACCESSKEY|HELP; ACL|HELP; AMQP|HELP; BLOB|HELP; CLIENT|HELP; CLUSTER|HELP; COMMAND|HELP; COMMANDLOG|HELP
         CONFIG|HELP; FUNCTION|HELP; GEARMAN|HELP; HOTKEYS|HELP; HUSTDB|HELP; HUSTMQ|HELP; LATENCY|HELP
         MEMORY|HELP; MODULE|HELP; OBJECT|HELP; PUBSUB|HELP; SCRIPT|HELP; SLOWLOG|HELP; XGROUP|HELP; XINFO|HELP
-        JSON.DEBUG|HELP; QUOTA|HELP; USERPOLICY|HELP
+        JSON.DEBUG|HELP; QUOTA|HELP; USERPOLICY|HELP; FT.CONFIG|HELP; FT.CURSOR|HELP
     """,
     READ: """
         DIGEST str; GET str; GETRANGE str 0 -1; GETVER str; LCS str str; MGET other str; STRLEN str; SUBSTR str 0 -1
@@ -64,6 +66,8 @@ TABLE = {
         JSON.GET doc; JSON.GETVER doc; JSON.MGET other doc .; JSON.RESP doc; JSON.TYPE doc; JSON.DEBUG|MEMORY doc
         JSON.ARRINDEX doc . 1; JSON.ARRLEN doc; JSON.OBJKEYS doc [3]; JSON.OBJLEN doc [3]; JSON.STRLEN doc [2][0]
         BF.CARD filter; BF.DEBUG filter; BF.EXISTS filter m; BF.INFO filter; BF.MEXISTS filter m; BF.SCANDUMP filter 0
+        FT.SEARCH hashes *; FT.SEARCH alias *; FT.AGGREGATE hashes * LOAD *; FT.PROFILE hashes SEARCH QUERY *
+        FT.INFO hashes; FT.TAGVALS hashes f; FT.EXPLAIN hashes *; FT.EXPLAINCLI hashes *
         DUMP str; DUMPPART str 0; EXISTS str; EXPIRETIME str; PEXPIRETIME str; PTTL str; TOUCH str; TTL str; TYPE str
         SORT_RO list ALPHA; SORT_RO otherlist BY nosort GET st*; MEMORY|USAGE str
         OBJECT|ENCODING str; !OBJECT|FREQ str; OBJECT|IDLETIME str; OBJECT|REFCOUNT str; OBJECT|REVISION str
@@ -104,6 +108,8 @@ TABLE = {
         JSON.NUMINCRBY doc [0] 2; JSON.NUMMULTBY doc [0] 2; JSON.NUMPOWBY doc [0] 0.5; JSON.TOGGLE doc [1]
         JSON.STRAPPEND doc [2][0] '"x"'
         BF.ADD filter x; BF.INSERT filter ITEMS x; BF.LOADCHUNK filter 2 x; BF.MADD filter x; BF.RESERVE new 0.1 9
+        ~FT.CREATE new SCHEMA f TAG; ~FT.ALTER hashes SCHEMA ADD n NUMERIC; ~FT.DROPINDEX hashes
+        FT.DROPINDEX hashes DD; FT.DROP hashes; ~FT.ALIASADD new hashes; ~FT.ALIASDEL alias; ~FT.ALIASUPDATE alias docs
         COPY str others; COPY other new; DEL other str; EXPIRE str 9000; EXPIREAT str 9000000000; MOVE str 1
         PERSIST temp; PEXPIRE str 9000000; PEXPIREAT str 9000000000000; RENAME str other; RENAME other str
         RENAMENX str others; SORT list ALPHA STORE others; SORT otherlist ALPHA STORE list; UNLINK str
@@ -176,6 +182,7 @@ TABLE = {
         COMMANDLOG|GET 1 SLOW; COMMANDLOG|LEN SLOW; COMMANDLOG|RESET SLOW
         SLOWLOG|GET; SLOWLOG|LEN; SLOWLOG|RESET; SLOWLOG|WHY
         CONFIG|GET *; CONFIG|RESETSTAT; !CONFIG|REWRITE; CONFIG|SET timeout 0
+        FT.CONFIG|GET *; FT.CONFIG|SET TIMEOUT 10000
         !DEBUG|ERROR x; DEBUG|OBJECT str; DEBUG|OBJECT other; DEBUG|PROTOCOL STRING; DEBUG|SET-ACTIVE-EXPIRE 1
         DEBUG|SLEEP 0; DEBUG|STRINGMATCH-LEN 1 a
         QUOTA|LIST; QUOTA|SET vhost-queues unused 1; QUOTA|DEL vhost-queues unused
@@ -212,6 +219,8 @@ class Resp(Protocol):
     def reset(self, world: World) -> None:
         world.reset()
         world.store("HUSTMQ PUB topic -1 9000 s3cr3t; ACL SETUSER spare reset")
+        world.store("FT.CREATE hashes PREFIX 1 hash SCHEMA f TAG; FT.ALIASADD alias hashes")
+        world.store(f"FT.CREATE {CANARY} PREFIX 1 {CANARY} SCHEMA f TAG; FT.CREATE docs PREFIX 1 doc SCHEMA f TAG")
         for key, *_ in world.call("ACCESSKEY", "LIST"):
             world.call("ACCESSKEY", "DEL", key)
         world.call("ACCESSKEY", "ADD", "admin", "KEY", "s3cr3t-key")
@@ -221,6 +230,10 @@ class Resp(Protocol):
         world.values["file"] = str(world.hustdb_file())
         world.call("HUSTMQ", "PUT", "queue", 2, "x")
         world.values["token"] = world.call("HUSTMQ", "GET", "queue", "worker", 0)[2].decode()
+
+    def state(self, world: World) -> object:
+        searches = [("FT.SEARCH", name, query) for name in ("alias", "new") for query in ("*", "@n:[0 9]")]
+        return world.state(), repr(world.admin.pipeline([("FT._LIST",), *searches]))
 
     def run(self, world: World, user: str, row: Row) -> tuple[Outcome, bytes]:
         world.values["sha"] = world.call("SCRIPT", "LOAD", GET_STR).decode()

@@ -134,10 +134,10 @@ def test_commands_that_only_redis_has_may_be_disabled(start_with):
 
 
 def test_repeated_renames_and_unknown_commands_are_warnings(start_with):
-    server = start_with("rename-command DEL a", 'rename-command FT.DROP ""', "rename-command del b")
+    server = start_with("rename-command DEL a", 'rename-command TS.DEL ""', "rename-command del b")
     assert is_unknown(server.call("DEL", "k")) and is_unknown(server.call("a", "k"))
     assert server.call("b", "k") == 0
-    assert "redis.conf:2: not applied: rename-command: there is no command `ft.drop`" in server.log()
+    assert "redis.conf:2: not applied: rename-command: there is no command `ts.del`" in server.log()
     assert "redis.conf:3: `del` is renamed twice" in server.log()
 
 

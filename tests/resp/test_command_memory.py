@@ -93,6 +93,11 @@ def bucket(kind, _):
     yield from (("BLOB", "PUT", kind.key, f"field:{number}", kind.element(number)) for number in range(kind.count))
 
 
+def indexed(kind, _):
+    yield ("FT.CREATE", "k", "SCHEMA", "tag", "TAG")
+    yield from (("HSET", f"doc:{n}", "tag", n, "text", kind.element(n)) for n in range(kind.count))
+
+
 def document(*_):
     yield ("JSON.SET", "k", "$", "[]")
     yield from [("JSON.ARRAPPEND", "k", "$", json.dumps("x" * MIB))] * 40
@@ -141,6 +146,7 @@ TYPES = {
     "bloom": Type("bf", lambda *_: [("BF.RESERVE", "k", 0.01, VALUE_BYTES * 8 // 11)], "EXISTS k", "DUMP k"),
     # A document is never paged, and a change needs it twice. So it is smaller than the other values.
     "json": Type("json", document, "JSON.ARRLEN k", "JSON.GET k", is_pageable=False),
+    "index": Type("search", indexed, "FT.SEARCH k * LIMIT 0 0", f"FT.SEARCH k * LIMIT 0 {COUNT}"),
     "keys": Type(SERVER_GROUPS, batches(("MSET",), lambda _, e: (e, 1)), "DBSIZE", "KEYS *"),
 }
 SMALL_ELEMENT_BYTES = {
@@ -188,6 +194,13 @@ OWN_WORDS = {
     ("amqp|commit", "messages"): [""],
     ("awaitjob", "timeout"): ["TIMEOUT", 1],
     ("client|kill", "skipme"): ["MAXAGE", FAR],
+    **{(f"ft.{name}", "query"): ["*"] for name in ("aggregate", "explain", "explaincli", "search")},
+    ("ft.aggregate", "option"): ["LOAD", 1, "@text", "GROUPBY", 0, "REDUCE", "TOLIST", 1, "@text"],
+    ("ft.alter", "type"): ["TEXT"],
+    ("ft.create", "type"): ["TEXT"],
+    ("ft.profile", "query"): ["QUERY", "*"],
+    ("ft.search", "option"): ["LIMIT", 0, COUNT],
+    ("ft.tagvals", "field"): ["tag"],
     ("hotkeys|start", "count"): ["METRICS", 1, "CPU"],
     ("hustdb|elements", "count"): [1_000_000],
     ("hustdb|items", "count"): [1_000_000],
@@ -253,6 +266,8 @@ class Words:
     def value(self, name, kind):
         if self.group == "scripting" and name in SCRIPT_VALUES:
             return SCRIPT_VALUES[name]
+        if self.group == "search" and name == "index":
+            return self.kind.key
         if name in ("host", "port", "directory"):
             return Late(name)
         if name == "count":

@@ -26,7 +26,7 @@ def test_each_use_of_a_parameter_counts_towards_its_limit(client):
     run(client, "FT.CREATE idx SCHEMA g TAG t TEXT")
     options = ("PARAMS", 2, "p", "x" * MIB, "DIALECT", 2)
     assert run(client, "FT.SEARCH idx", "@g:{$p|$p}", *options) == [0]
-    for query in ("@g:{" + "|".join(["$p"] * 17) + "}", "$p " * 17, '"$p" ' * 17):
+    for query in ("@g:{" + "|".join(["$p"] * 17) + "}", "$p " * 17, "w'$p' " * 17):
         assert "counting each use" in error(client, "FT.SEARCH idx", query, *options)
 
 
