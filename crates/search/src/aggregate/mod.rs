@@ -143,8 +143,7 @@ fn group(
         guard.hold(group.bytes())?;
         for (reducer, slot) in reducers {
             guard.spend(rows.len() * ROW_STEP_COUNT)?;
-            group.values[*slot] = reducer.reduce(&rows, random);
-            guard.hold(group.values[*slot].bytes())?;
+            group.values[*slot] = reducer.reduce(&rows, random, guard)?;
         }
     }
     Ok(groups)

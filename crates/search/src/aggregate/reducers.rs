@@ -3,6 +3,7 @@
 use super::Row;
 use crate::arguments::Arguments;
 use crate::error::{Error, invalid};
+use crate::guard::Guard;
 use crate::value::Value;
 use twox_hash::XxHash3_64;
 
@@ -54,7 +55,10 @@ impl Reducer {
         if is_invalid || arguments.peek().is_some() { Err(invalid!("Bad arguments for {name}")) } else { Ok(reducer) }
     }
 
-    pub fn reduce(self, rows: &[&Row], random: u64) -> Value {
+    pub fn reduce(self, rows: &[&Row], random: u64, guard: &Guard<'_>) -> Result<Value, Error> {
+        let copy = |value: &Value| guard.hold(value.bytes()).map(|()| value.clone());
+        let list =
+            |values: &[&Value]| values.iter().map(|value| copy(value)).collect::<Result<_, _>>().map(Value::List);
         let present = |slot: usize| rows.iter().map(move |row| &row.values[slot]).filter(|value| !value.is_missing());
         let numbers =
             |slot| -> Vec<f64> { present(slot).flat_map(Value::elements).filter_map(Value::to_number).collect() };
@@ -65,7 +69,7 @@ impl Reducer {
             values.dedup_by(|one, other| one.compare(other).is_eq());
             values
         };
-        Value::Number(match self {
+        Ok(Value::Number(match self {
             Reducer::Count => rows.len() as f64,
             Reducer::CountDistinct(slot) => distinct(slot).len() as f64,
             Reducer::Sum(slot) => numbers(slot).into_iter().reduce(|sum, number| sum + number).unwrap_or(f64::NAN),
@@ -84,15 +88,15 @@ impl Reducer {
                 let count = (share * numbers.len() as f64).ceil() as usize;
                 numbers.get(count.saturating_sub(1)).copied().unwrap_or(f64::NAN)
             }
-            Reducer::List(slot) => return Value::List(distinct(slot).into_iter().cloned().collect()),
+            Reducer::List(slot) => return list(&distinct(slot)),
             Reducer::First(slot, order) => {
                 let first = order.map_or(rows.first(), |(by, descends)| {
                     rows.iter().min_by(|one, other| one.values[by].rank().compare(other.values[by].rank(), descends))
                 });
                 return first
-                    .map(|row| row.values[slot].clone())
+                    .map(|row| &row.values[slot])
                     .filter(|value| !value.is_missing())
-                    .unwrap_or(Value::Null);
+                    .map_or(Ok(Value::Null), copy);
             }
             Reducer::Sample(slot, count) => {
                 let mut values: Vec<&Value> = present(slot).flat_map(Value::elements).collect();
@@ -102,8 +106,8 @@ impl Reducer {
                         XxHash3_64::oneshot_with_seed(random, &at.to_le_bytes()) as usize % (values.len() - at);
                     values.swap(at, at + offset);
                 }
-                return Value::List(values[..count].iter().copied().cloned().collect());
+                return list(&values[..count]);
             }
-        })
+        }))
     }
 }
