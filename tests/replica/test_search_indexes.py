@@ -30,10 +30,10 @@ def info(name, kind="TEXT"):
 
 
 class SearchingPrimary(ScriptedPrimary):
-    """`indexes` has the replies to FT.INFO, by database and name."""
+    """`indexes` has the replies to FT.INFO, by database and name, and `aliases` those to FT.ALIASLIST, by name."""
 
     def __init__(self):
-        self.indexes, self.list_error, self._selected = {}, None, {}
+        self.indexes, self.aliases, self.list_error, self._selected = {}, {}, None, {}
         super().__init__()
 
     def answer(self, peer, args):
@@ -42,6 +42,8 @@ class SearchingPrimary(ScriptedPrimary):
             self._selected[peer] = int(args[1])
         if args[0] == b"FT._LIST":
             return self.list_error or reply([name for own, name in self.indexes if own == db])
+        if args[0] == b"FT.ALIASLIST":
+            return reply(self.aliases.get(args[1].decode(), []))
         return reply(self.indexes[db, args[1].decode()]) if args[0] == b"FT.INFO" else b"+OK\r\n"
 
 
@@ -152,6 +154,29 @@ def test_a_full_sync_replaces_the_definitions(replica, primary, has_keys):
     Link(replica, primary, "ft_index0").apply("_FT._CREATEIFNX i PREFIX 1 doc: SCHEMA a TEXT; HSET other a jam")
     assert (replica.call("FT._LIST"), found(replica, "i", "jam")) == ([b"i"], [b"doc:1"])
     assert FINDING not in findings(replica)
+
+
+def test_a_full_sync_copies_the_aliases(replica, primary):
+    primary.indexes[0, "i"], primary.aliases["i"] = info("i"), ["one", "two"]
+    Link(replica, primary, "ft_index0")
+    assert (found(replica, "one"), found(replica, "two")) == ([b"doc:1"], [b"doc:1"])
+    assert FINDING not in findings(replica)
+
+
+@pytest.mark.parametrize(
+    ("error", "reason", "has_finding"),
+    [
+        (b"-ERR unknown command 'FT.ALIASLIST', with args beginning with: 'i' \r\n", "cannot list the aliases", False),
+        (NOPERM, "refused FT.ALIASLIST", True),
+    ],
+    ids=["unknown", "noperm"],
+)
+def test_a_full_sync_says_when_it_cannot_get_the_aliases(replica, primary, error, reason, has_finding):
+    primary.indexes[0, "i"], primary.aliases["i"] = info("i"), error
+    Link(replica, primary, "ft_index0").apply("HSET doc:2 a x")
+    assert found(replica, "i") == [b"doc:1", b"doc:2"]
+    assert reason in replica.log()
+    assert (FINDING in findings(replica)) == has_finding
 
 
 def test_each_database_of_valkey_has_its_own_indexes(replica, primary):

@@ -1,13 +1,13 @@
 //! Copies the definitions of the primary's search indexes.
 //!
-//! The stream's commands are repeated. After a full sync, a second connection asks for the definitions with FT._LIST and FT.INFO.
-//! Those may be newer than the snapshot, so the stream can create an index or a field that exists already.
+//! The stream's commands are repeated. After a full sync, a second connection asks for the definitions with FT._LIST, FT.INFO and
+//! FT.ALIASLIST. Those may be newer than the snapshot, so the stream can create an index or a field that exists already.
 //!
 //! Invariants:
 //! - A definition never stops the link. If it cannot be copied, it is skipped, and the finding `search-index-skipped` says so.
 //! - A change is made before the offset after it is stored. So it may be repeated after a crash, which does no harm.
 //!
-//! Not done: the aliases and synonyms that exist at a full sync, because FT.INFO does not show them.
+//! Not done: the synonyms that exist at a full sync, and the aliases on a primary without FT.ALIASLIST. Nothing else shows those.
 
 use super::batch::{Batch, printable, refused, run_own};
 use super::connection::Connection;
@@ -102,7 +102,11 @@ fn copy_databases(link: &PrimaryConnection<'_>, module: Module, stream: &mut Con
         };
         for name in names.iter().filter_map(Value::as_bytes) {
             stream.keep_alive();
-            if let Err(why) = create(link, db, name, &source.query(&[b"FT.INFO", name])?)? {
+            let mut copied = create(link, db, name, &source.query(&[b"FT.INFO", name])?)?;
+            if copied.is_ok() {
+                copied = add_aliases(link, db, name, &source.query(&[b"FT.ALIASLIST", name])?)?;
+            }
+            if let Err(why) = copied {
                 log_skipped(&why);
                 is_complete = false;
             }
@@ -118,6 +122,25 @@ fn create(link: &PrimaryConnection<'_>, db: DbId, name: &[u8], info: &Value) -> 
     };
     let command: Vec<&[u8]> = std::iter::once(&b"FT.CREATE"[..]).chain(arguments.iter().map(Vec::as_slice)).collect();
     run(link, db, &command)
+}
+
+/// Adds the aliases of an index from the primary's reply to FT.ALIASLIST.
+fn add_aliases(link: &PrimaryConnection<'_>, db: DbId, name: &[u8], list: &Value) -> Result<Result<(), String>, Stop> {
+    let aliases = match list {
+        Value::Array(aliases) => aliases,
+        // Most indexes have no alias, so a finding would usually be false.
+        Value::Error(error) if error.starts_with(b"ERR unknown command") => {
+            let index = UserData(printable(name));
+            tracing::warn!("the primary cannot list the aliases of {index}; to copy one, run FT.ALIASUPDATE there");
+            return Ok(Ok(()));
+        }
+        _ => return Ok(Err(unexpected(&format!("FT.ALIASLIST {}", printable(name)), list))),
+    };
+    let mut added = Ok(());
+    for alias in aliases.iter().filter_map(Value::as_bytes) {
+        added = added.and(run(link, db, &[b"FT.ALIASUPDATE", alias, name])?);
+    }
+    Ok(added)
 }
 
 fn unexpected(command: &str, reply: &Value) -> String {
