@@ -136,13 +136,15 @@ impl Text {
     }
 
     /// Whether a posting of the word `id` is in one of the fields.
-    #[inline]
+    #[inline(always)]
     pub fn is_in_fields(&self, id: u32, posting: Posting, filter: &FieldFilter) -> bool {
         posting.fields & filter.certain != 0
-            || (posting.fields & filter.possible != 0
-                && self
-                    .occurrences(posting.document)
-                    .any(|(word, field, _)| word == id && filter.fields >> field & 1 == 1))
+            || (posting.fields & filter.possible != 0 && self.has_token(posting.document, id, filter.fields))
+    }
+
+    #[cold]
+    fn has_token(&self, document: u32, id: u32, fields: TextFields) -> bool {
+        self.occurrences(document).any(|(word, field, _)| word == id && fields >> field & 1 == 1)
     }
 
     pub fn token_count(&self, document: u32) -> usize {

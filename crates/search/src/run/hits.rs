@@ -53,8 +53,14 @@ impl Hits {
         if let Some((Value::Number(distance), _)) = self.threshold { distance } else { f64::INFINITY }
     }
 
-    /// Keeps a document if it may be among the best.
+    /// Whether a number ranks below all hits that are kept. This is the usual case, and much cheaper to test than an offer.
     #[inline(always)]
+    pub fn excludes(&self, number: f64) -> bool {
+        let Some((Value::Number(worst), _)) = self.threshold else { return false };
+        if self.is_descending { number < worst } else { worst < number }
+    }
+
+    /// Keeps a document if it may be among the best.
     pub fn offer(
         &mut self,
         part: usize,
@@ -67,23 +73,9 @@ impl Hits {
         let is_better = |(worst, key): &(Value, Box<[u8]>)| {
             rank.compare(worst.rank(), self.is_descending).then_with(|| index.documents.key(document).cmp(key)).is_lt()
         };
-        if self.threshold.as_ref().is_none_or(is_better) {
-            self.push(part, index, document, rank, score, guard)
-        } else {
-            Ok(())
+        if !self.threshold.as_ref().is_none_or(is_better) {
+            return Ok(());
         }
-    }
-
-    #[inline(never)]
-    fn push(
-        &mut self,
-        part: usize,
-        index: &Index,
-        document: u32,
-        rank: Rank<'_>,
-        score: f64,
-        guard: &Guard<'_>,
-    ) -> Result<(), Error> {
         let distance = if let (true, Rank::Number(distance)) = (self.is_nearest, rank) { distance } else { 0.0 };
         let row = Row { key: index.documents.key(document).into(), score, distance, ..Row::default() };
         let hit = Hit { part, document, rank: rank.to_value(), row, stamp: None, is_stale: false, is_on_page: false };

@@ -315,6 +315,7 @@ fn collect(
         let score = scored.score(at);
         let mut value = Value::Absent;
         let rank = match &request.order {
+            Source::Score if hits.excludes(score) => continue,
             Source::Score => Rank::Number(score),
             Source::Column(field) => scored.index.rank(*field, document),
             Source::None => Rank::Missing,

@@ -18,7 +18,7 @@ use std::collections::BinaryHeap;
 /// A partition with fewer vectors is searched exactly.
 const SKETCHED_COUNT_MIN: usize = 64;
 /// The margin of the bounds with the default `EF_RUNTIME`, in standard deviations, and its growth each time that doubles.
-const MARGIN: f32 = 1.5;
+const MARGIN: f32 = 1.25;
 const MARGIN_PER_DOUBLING: f32 = 0.35;
 const EFFORT_DEFAULT: f32 = 10.0;
 
@@ -80,7 +80,8 @@ pub(super) fn collect(
     }
     guard.spend(scored.documents.len() * target.probe.step_count())?;
     for (at, document) in scored.documents.iter().enumerate() {
-        if let Some(distance) = vectors.distance(&target.probe, *document) {
+        if let Some(distance) = vectors.distance(&target.probe, *document).filter(|distance| !hits.excludes(*distance))
+        {
             hits.offer(scored.part, scored.index, *document, Rank::Number(distance), scored.score(at), guard)?;
         }
     }

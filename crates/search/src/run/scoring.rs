@@ -48,6 +48,8 @@ impl Statistics {
         for (count, bound) in self.word_counts.iter_mut().zip(binding.words()) {
             for postings in bound.ids.iter().chain(&bound.variants).map(|id| text.words.items(*id)) {
                 *count += postings.len() as u64;
+                // They are matched after all partitions have been counted.
+                base::prefetch::prefetch(postings.as_ptr().cast());
                 if 0 < index.documents.hidden_count() {
                     guard.spend(postings.len())?;
                     *count -=

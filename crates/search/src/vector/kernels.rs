@@ -92,11 +92,18 @@ pub(crate) fn near_sketches(
     {
         #[target_feature(enable = "avx512f,avx512vpopcntdq")]
         fn with_avx512(query: &[Sketch], sketches: &[Sketch], rows: &[u32], bits_max: u32, out: &mut Vec<(u32, u32)>) {
-            scan_sketches(query, sketches, rows, bits_max, out);
+            use std::arch::x86_64::{_mm512_popcnt_epi64, _mm512_reduce_add_epi64, _mm512_set_epi64, _mm512_xor_si512};
+            let load = |sketch: &Sketch| {
+                let word = |at: usize| sketch.0[at] as i64;
+                _mm512_set_epi64(word(7), word(6), word(5), word(4), word(3), word(2), word(1), word(0))
+            };
+            scan_sketches(query, sketches, rows, bits_max, out, |one, other| {
+                _mm512_reduce_add_epi64(_mm512_popcnt_epi64(_mm512_xor_si512(load(one), load(other)))) as u32
+            });
         }
         #[target_feature(enable = "popcnt")]
         fn with_popcnt(query: &[Sketch], sketches: &[Sketch], rows: &[u32], bits_max: u32, out: &mut Vec<(u32, u32)>) {
-            scan_sketches(query, sketches, rows, bits_max, out);
+            scan_sketches(query, sketches, rows, bits_max, out, differing_bits);
         }
         if is_x86_feature_detected!("avx512f") && is_x86_feature_detected!("avx512vpopcntdq") {
             // SAFETY: the processor has both.
@@ -107,11 +114,18 @@ pub(crate) fn near_sketches(
             return unsafe { with_popcnt(query, sketches, rows, bits_max, out) };
         }
     }
-    scan_sketches(query, sketches, rows, bits_max, out);
+    scan_sketches(query, sketches, rows, bits_max, out, differing_bits);
 }
 
 #[inline(always)]
-fn scan_sketches(query: &[Sketch], sketches: &[Sketch], rows: &[u32], bits_max: u32, out: &mut Vec<(u32, u32)>) {
+fn scan_sketches(
+    query: &[Sketch],
+    sketches: &[Sketch],
+    rows: &[u32],
+    bits_max: u32,
+    out: &mut Vec<(u32, u32)>,
+    differing_bits: impl Fn(&Sketch, &Sketch) -> u32,
+) {
     if let [query] = query {
         for row in rows {
             let bit_count = differing_bits(query, &sketches[*row as usize]);
@@ -134,9 +148,10 @@ fn scan_sketches(query: &[Sketch], sketches: &[Sketch], rows: &[u32], bits_max: 
 
 #[inline(always)]
 fn differing_bits(one: &Sketch, other: &Sketch) -> u32 {
-    let mut bit_count = 0;
+    // A check for overflow would keep the loop from being unrolled.
+    let mut bit_count = 0u32;
     for at in 0..one.0.len() {
-        bit_count += (one.0[at] ^ other.0[at]).count_ones();
+        bit_count = bit_count.wrapping_add((one.0[at] ^ other.0[at]).count_ones());
     }
     bit_count
 }
@@ -144,6 +159,20 @@ fn differing_bits(one: &Sketch, other: &Sketch) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_scan_of_this_processor_counts_as_the_portable_one() {
+        let word = |at: usize| twox_hash::XxHash3_64::oneshot(&at.to_le_bytes());
+        let sketches: Vec<_> = (0..40).map(|row| Sketch(std::array::from_fn(|at| word(8 * row + at)))).collect();
+        let rows: Vec<u32> = (0..20).collect();
+        for (query, bits_max) in [(&sketches[3..4], 256), (&sketches[6..8], 512)] {
+            let (mut chosen, mut portable) = (Vec::new(), Vec::new());
+            near_sketches(query, &sketches, &rows, bits_max, &mut chosen);
+            scan_sketches(query, &sketches, &rows, bits_max, &mut portable, differing_bits);
+            assert_eq!(chosen, portable);
+            assert!(chosen.contains(&(3, 0)) && (2..rows.len()).contains(&chosen.len()), "{chosen:?}");
+        }
+    }
 
     #[test]
     fn every_finite_half_is_widened_exactly() {
