@@ -1,19 +1,10 @@
 //! The containers of an index. A partition has many small ones, so they waste little capacity.
 
 use std::cmp::Ordering;
-use std::hash::BuildHasher;
 use std::ops::Range;
-use std::sync::LazyLock;
 
 /// A search looks at so many items one by one, rather than sort them.
 const UNSORTED_COUNT_MIN: usize = 32;
-
-/// The hash of a key or a term.
-#[inline]
-pub(super) fn hash_of(bytes: &[u8]) -> u64 {
-    static STATE: LazyLock<foldhash::fast::RandomState> = LazyLock::new(Default::default);
-    STATE.hash_one(bytes)
-}
 
 /// Appends to a vector, which grows by a quarter instead of doubling.
 #[inline]

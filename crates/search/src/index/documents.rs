@@ -1,10 +1,9 @@
 //! The documents of an index, by number and by key.
 
-use super::containers::{Renumbering, Slices, append, bytes_of, hash_of};
+use super::containers::{Renumbering, Slices, append, bytes_of};
+use super::numbering::Numbering;
 use crate::document::Extract;
 use base::TimeMs;
-use hashbrown::HashTable;
-use hashbrown::hash_table::Entry;
 use std::collections::BTreeSet;
 
 const NEVER: i64 = i64::MAX;
@@ -37,8 +36,8 @@ pub(crate) struct Documents {
     hidden_size: u64,
     /// A bit for each number that is not hidden.
     live: Vec<u64>,
-    /// Those numbers, by the hash of their keys.
-    numbers: HashTable<u32>,
+    /// Those numbers, by key.
+    numbers: Numbering,
     deadlines: BTreeSet<(i64, u32)>,
     /// Counts the writes.
     clock: u32,
@@ -53,7 +52,7 @@ impl Documents {
 
     #[inline]
     pub fn live_count(&self) -> u32 {
-        self.numbers.len() as u32
+        self.numbers.count() as u32
     }
 
     #[inline]
@@ -93,7 +92,7 @@ impl Documents {
     }
 
     pub fn find(&self, key: &[u8]) -> Option<u32> {
-        self.numbers.find(hash_of(key), |number| self.key(*number) == key).copied()
+        self.numbers.find(key, &self.keys)
     }
 
     /// The documents whose deadlines are at or before `now`.
@@ -112,25 +111,17 @@ impl Documents {
         self.clock = self.clock.wrapping_add(1);
         let new = self.end();
         assert!(new < Renumbering::GONE, "a partition has no memory for so many documents");
-        let keys = &self.keys;
-        let has_key = |number: &u32| keys.get(*number as usize) == key;
-        let hidden = match self.numbers.entry(hash_of(key), has_key, |number| hash_of(keys.get(*number as usize))) {
-            Entry::Occupied(entry) if self.rows[*entry.get() as usize].fingerprint == fingerprint => {
-                let number = *entry.get();
-                self.rows[number as usize].stamp = self.clock;
-                self.set_deadline(number, deadline);
-                return None;
-            }
-            Entry::Occupied(mut entry) => {
-                let old = std::mem::replace(entry.get_mut(), new);
-                self.hide(old);
-                Some(old)
-            }
-            Entry::Vacant(entry) => {
-                entry.insert(new);
-                None
-            }
-        };
+        let number = self.numbers.find_or_insert(key, &self.keys, new);
+        let old = Some(*number).filter(|number| *number != new);
+        if let Some(old) = old.filter(|old| self.rows[*old as usize].fingerprint == fingerprint) {
+            self.rows[old as usize].stamp = self.clock;
+            self.set_deadline(old, deadline);
+            return None;
+        }
+        *number = new;
+        if let Some(old) = old {
+            self.hide(old);
+        }
         self.keys.push(key);
         append(&mut self.rows, &[Row { fingerprint, deadline_ms: NEVER, stamp: self.clock, score }]);
         let size = u32::try_from(EMPTY_SIZE + key.len() + extract.size()).unwrap_or(u32::MAX);
@@ -138,14 +129,12 @@ impl Documents {
         self.live_size += u64::from(size);
         self.show(new);
         self.set_deadline(new, deadline);
-        Some((new, hidden))
+        Some((new, old))
     }
 
     /// Hides the document of a key, and returns its number.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<u32> {
-        let keys = &self.keys;
-        let (number, _) =
-            self.numbers.find_entry(hash_of(key), |number| keys.get(*number as usize) == key).ok()?.remove();
+        let number = self.numbers.remove(key, &self.keys)?;
         self.clock = self.clock.wrapping_add(1);
         self.hide(number);
         Some(number)
@@ -191,9 +180,7 @@ impl Documents {
         self.sizes.shrink_to_fit();
         self.hidden_size = 0;
         self.deadlines = self.deadlines.iter().map(|(at_ms, number)| (*at_ms, new(*number))).collect();
-        self.numbers.iter_mut().for_each(|number| *number = new(*number));
-        let keys = &self.keys;
-        self.numbers.shrink_to_fit(|number| hash_of(keys.get(*number as usize)));
+        self.numbers.compact(&renumbering);
         self.live = Vec::new();
         (0..self.end()).for_each(|number| self.show(number));
         renumbering
@@ -201,6 +188,6 @@ impl Documents {
 
     pub(super) fn bytes(&self) -> usize {
         let lists_bytes = self.keys.bytes() + bytes_of(&self.rows) + bytes_of(&self.sizes) + bytes_of(&self.live);
-        lists_bytes + self.numbers.allocation_size() + self.deadlines.len() * DEADLINE_BYTES
+        lists_bytes + self.numbers.bytes() + self.deadlines.len() * DEADLINE_BYTES
     }
 }

@@ -10,13 +10,14 @@
 //! | `terms`, `text` | tags and words, with the documents that have them |
 //! | `numbers`, `vectors` | the values of the other fields |
 //! | `summary` | the counts for FT.INFO |
-//! | `containers` | compact vectors, and the rows of a field |
+//! | `containers`, `numbering` | compact vectors, the rows of a field, and the hash table of keys and terms |
 //!
 //! Invariant: while its [epoch](Index::epoch) stays the same, the numbers of documents and terms keep their meaning, and a hidden
 //! document stays hidden.
 
 mod containers;
 mod documents;
+mod numbering;
 mod numbers;
 mod summary;
 mod terms;
@@ -232,7 +233,7 @@ impl Column {
         let double = |at: usize| f64::from_le_bytes(value.as_chunks().0[at]);
         match &mut self.values {
             Values::None => {}
-            Values::Tags(terms) => add_tags(terms, field, number, value),
+            Values::Tags(terms) => add_tags(terms, field, number, value, is_first),
             Values::Numbers(numbers) => numbers.push(number, double(0)),
             Values::Places(latitudes, longitudes) => {
                 append(longitudes, &[double(0)]);
@@ -288,7 +289,7 @@ impl Column {
     }
 }
 
-fn add_tags(terms: &mut Terms<u32>, field: &Field, number: u32, value: &[u8]) {
+fn add_tags(terms: &mut Terms<u32>, field: &Field, number: u32, value: &[u8], mut is_first: bool) {
     let FieldType::Tag { separator } = field.kind else { unreachable!("only a TAG field has tags") };
     let mut lower = Vec::new();
     for mut tag in value.split(|byte| Some(*byte) == separator).map(<[u8]>::trim_ascii) {
@@ -300,6 +301,8 @@ fn add_tags(terms: &mut Terms<u32>, field: &Field, number: u32, value: &[u8]) {
             push_lowercase(&mut lower, tag);
             tag = &lower;
         }
-        terms.add(tag, number, |last| *last == number);
+        // The first tag repeats none, which saves the cache miss for the end of its list.
+        terms.add(tag, number, |last| !is_first && *last == number);
+        is_first = false;
     }
 }

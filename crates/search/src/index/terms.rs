@@ -2,12 +2,11 @@
 //!
 //! In one partition most terms have a single item, so that needs no allocation.
 
-use super::containers::{LazyOrder, Renumbering, Slices, append, bytes_of, hash_of};
+use super::containers::{LazyOrder, Renumbering, Slices, append, bytes_of};
+use super::numbering::Numbering;
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::text::Pattern;
-use hashbrown::HashTable;
-use hashbrown::hash_table::Entry;
 use std::cmp::Ordering;
 
 #[derive(Clone, Copy)]
@@ -20,7 +19,7 @@ enum Head<T> {
 /// Terms and their items. Each term has an ID, and IDs only grow.
 pub(crate) struct Terms<T> {
     texts: Slices<u8>,
-    ids: HashTable<u32>,
+    ids: Numbering,
     order: LazyOrder,
     heads: Vec<Head<T>>,
     lists: Vec<Vec<T>>,
@@ -60,24 +59,18 @@ impl<T: Copy> Terms<T> {
 
     #[inline]
     pub fn find(&self, term: &[u8]) -> Option<u32> {
-        self.ids.find(hash_of(term), |id| self.term(*id) == term).copied()
+        self.ids.find(term, &self.texts)
     }
 
     /// Appends an item to a term, unless `merge` takes it into the last one and returns true. Returns the ID of the term.
     #[inline]
     pub(super) fn add(&mut self, term: &[u8], item: T, merge: impl FnOnce(&mut T) -> bool) -> u32 {
-        let terms = &self.texts;
-        let is_term = |id: &u32| terms.get(*id as usize) == term;
-        let id = match self.ids.entry(hash_of(term), is_term, |id| hash_of(terms.get(*id as usize))) {
-            Entry::Occupied(entry) => *entry.get(),
-            Entry::Vacant(entry) => {
-                entry.insert(self.heads.len() as u32);
-                self.texts.push(term);
-                append(&mut self.heads, &[Head::One(item)]);
-                self.item_count += 1;
-                return self.count() - 1;
-            }
-        };
+        let next_id = self.count();
+        let id = *self.ids.find_or_insert(term, &self.texts, next_id);
+        if id == next_id {
+            self.push_term(term, item);
+            return id;
+        }
         let last = match &mut self.heads[id as usize] {
             Head::One(only) => only,
             Head::Several(list) => self.lists[*list as usize].last_mut().expect("no list is empty"),
@@ -86,6 +79,13 @@ impl<T: Copy> Terms<T> {
             self.push(id, &[item]);
         }
         id
+    }
+
+    #[inline]
+    fn push_term(&mut self, term: &[u8], first: T) {
+        self.texts.push(term);
+        append(&mut self.heads, &[Head::One(first)]);
+        self.item_count += 1;
     }
 
     #[inline]
@@ -140,23 +140,27 @@ impl<T: Copy> Terms<T> {
 
     /// Replaces each item, and removes the terms that have none left. Returns the new IDs.
     pub(super) fn compact(&mut self, renumber: impl Fn(T) -> Option<T>) -> Renumbering {
-        let old = std::mem::take(self);
+        let mut old = std::mem::take(self);
         let mut items = Vec::new();
         let mut copy = |id| {
             items.clear();
             items.extend(old.items(id).iter().copied().filter_map(&renumber));
             let Some((first, others)) = items.split_first() else { return Renumbering::GONE };
-            let id = self.add(old.term(id), *first, |_| false);
+            let new_id = self.count();
+            self.push_term(old.term(id), *first);
             if !others.is_empty() {
-                self.push(id, others);
+                self.push(new_id, others);
             }
-            id
+            new_id
         };
-        Renumbering((0..old.count()).map(&mut copy).collect())
+        let renumbering = Renumbering((0..old.count()).map(&mut copy).collect());
+        old.ids.compact(&renumbering);
+        self.ids = old.ids;
+        renumbering
     }
 
     pub fn bytes(&self) -> usize {
         let lists_bytes = bytes_of(&self.heads) + bytes_of(&self.lists) + self.list_bytes;
-        self.texts.bytes() + self.ids.allocation_size() + self.order.bytes() + lists_bytes
+        self.texts.bytes() + self.ids.bytes() + self.order.bytes() + lists_bytes
     }
 }
