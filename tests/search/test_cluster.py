@@ -162,6 +162,27 @@ def test_a_follower_keeps_its_own_index(start_cluster, expected):
     wait_until(lambda: leader.cli("verify").returncode == 0, "the replicas are equal")
 
 
+@pytest.mark.parametrize("db", [MAIN, DETACHED])
+def test_a_restarted_follower_is_not_ready_before_its_index_is_built(start_cluster, db):
+    """Otherwise the next step of a rolling restart could make it the leader, and searches would wait."""
+    cluster, document_count = start_cluster(FEW_FILES), 2000
+    detach(cluster, DETACHED)
+    # A thousand different words take much longer to index than to load.
+    text = " ".join(f"word{n}" for n in range(1000))
+    with connect(cluster.leader(), db) as client:
+        run(client, CREATE)
+        assert (
+            client.pipeline([("HSET", f"doc:{n}", "text", text) for n in range(document_count)]) == [1] * document_count
+        )
+    follower = stabilize(cluster).follower()
+    follower.restart()
+    wait_until(follower.is_ready, "it is ready")
+    with connect(follower, db) as client:
+        run(client, "READONLY")
+        info = pairs(run(client, "FT.INFO idx"))
+    assert (info["indexing"], info["num_docs"]) == (0, document_count)
+
+
 def test_a_new_member_gets_the_definitions_with_its_snapshot(start_cluster, expected):
     cluster = start_cluster(FEW_FILES, size=1)
     populate(cluster.leader())

@@ -49,7 +49,8 @@ const _: () = assert!(HEAD_SECONDS_MAX < CONNECTION_SECONDS_MAX, "a late head mu
 const TEXT: &str = "text/plain; charset=utf-8";
 const NO_QUORUM: &str = "no quorum: this node is not in contact with a leader that serves commands\n";
 const JOINING: &str = "joining: this node is catching up, and does not vote yet\n";
-const CATCHING_UP: &str = "catching up: this node lacks writes from before its start\n";
+const CATCHING_UP: &str =
+    "catching up: this node lacks writes from before its start, or is building its search indexes\n";
 const INDEX: &str = "larder\n\n/metrics       Prometheus metrics\n/health/live   liveness probe\n\
                      /health/ready  readiness probe\n";
 

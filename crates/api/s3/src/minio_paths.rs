@@ -87,7 +87,7 @@ async fn problem(api: &Api, buckets: &StartupBuckets, check: Check) -> Option<St
         (_, Health::NotReady(why)) => Some(why),
         (_, Health::NoQuorum) => Some("this node is not in contact with a leader".to_owned()),
         (_, Health::Joining) => Some("this node is still joining its cluster".to_owned()),
-        (_, Health::CatchingUp) => Some("this node lacks writes from before its start".to_owned()),
+        (_, Health::CatchingUp) => Some("this node is catching up after its start".to_owned()),
         (Check::Writes, Health::Ready) if let Some(why) = write_refusal(server) => Some(why.to_owned()),
         (_, Health::Ready) if server.must_forward() || buckets.ensure(server).await => None,
         (_, Health::Ready) => Some("the buckets of `s3-buckets` cannot be created; see the server's log".to_owned()),

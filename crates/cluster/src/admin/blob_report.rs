@@ -130,7 +130,7 @@ impl Report {
     fn write_replica_move(&self, reply: &mut Reply<'_>) {
         let description = match self.replicas {
             ReplicaState::Settled => match self.catching_up {
-                Some(member) => format!("member {member} is catching up with the log"),
+                Some(member) => format!("member {member} is catching up after its start"),
                 None => return reply.null(),
             },
             ReplicaState::Unplanned => "the leader is checking where they belong".to_owned(),

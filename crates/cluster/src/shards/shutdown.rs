@@ -41,7 +41,8 @@ impl ShardManager {
         let warm_up_time =
             |voter: &MemberStatus| self.subscriptions.warm_up_time(|node| node == node_of(voter.member.id));
         let rank = |voter: &MemberStatus| {
-            (!voter.is_full && !voter.lacks_blob_files, Reverse(warm_up_time(voter)), View::fitness(voter))
+            let is_able = !voter.is_full && !voter.lacks_blob_files;
+            (is_able, !voter.is_catching_up, Reverse(warm_up_time(voter)), View::fitness(voter))
         };
         let best = || self.successors(cluster).into_iter().max_by_key(rank);
         if let Some(successor) = best() {

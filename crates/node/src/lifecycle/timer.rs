@@ -46,7 +46,8 @@ impl Timer {
         let now_ns = env::monotonic_ns();
         let ends = (node.journal.content_end(), node.cluster.as_ref().map(Cluster::applied_end));
         let is_written = self.ends.replace(ends) != Some(ends);
-        if node.is_main || is_written || node.journal.take_was_read() || node.has_excess() {
+        let is_starting = node.cluster.as_ref().is_some_and(Cluster::awaits_indexes);
+        if node.is_main || is_written || is_starting || node.journal.take_was_read() || node.has_excess() {
             self.active_until_ns = now_ns + IDLE_AFTER.as_nanos() as u64;
         }
         if now_ns < self.active_until_ns || self.expiry_due_ns <= now_ns {

@@ -39,13 +39,17 @@ impl Builder {
     /// Does some work, if it is due. Returns whether more follows.
     pub(crate) fn turn(&mut self, node: &Node) -> bool {
         let now_ns = env::monotonic_ns();
-        if now_ns < self.due_ns || node.is_being_filled() {
+        let starting = node.cluster.as_ref().filter(|cluster| cluster.awaits_indexes());
+        if now_ns < self.due_ns && starting.is_none() {
             return false;
         }
-        let all = self.follow_definitions(node);
+        let all = if node.is_being_filled() { Vec::new() } else { self.follow_definitions(node) };
         self.check_memory(node, &all);
         let has_more = !all.is_empty() && build(node, &all, now_ns + TURN_NS);
         self.due_ns = if has_more { 0 } else { now_ns + CHECK_EVERY_NS };
+        if let Some(cluster) = starting.filter(|_| !has_more || !is_any_building(node, &all)) {
+            cluster.end_wait_for_indexes();
+        }
         has_more
     }
 
@@ -120,6 +124,16 @@ fn each_partition(node: &Node, change: &mut dyn FnMut(&mut Partition)) {
         MutexGuard::unlock_fair(partition);
         node.discard(garbage);
     }
+}
+
+/// Whether the scan of an index has not ended. Unlike other work, it does end under any load.
+fn is_any_building(node: &Node, all: &[(u8, Arc<Definition>)]) -> bool {
+    let mut is_building = false;
+    each_partition(node, &mut |partition| {
+        let mut parts = all.iter().filter_map(|(db, definition)| partition.db(*db).search_index(definition));
+        is_building |= parts.any(|(_, state)| matches!(state, IndexState::Building(_)));
+    });
+    is_building
 }
 
 /// Works on one partition after the other until `end_ns`. Returns whether any work is left.

@@ -17,7 +17,7 @@ pub enum Health {
     NoQuorum,
     /// The node itself is ready, but it does not vote yet. A rolling restart must not go on to the next node.
     Joining,
-    /// The node itself is ready, but it lacks log that was committed before its start. A rolling restart must wait, too.
+    /// The node itself is ready, but it lacks log from before its start, or its search indexes. A rolling restart must wait, too.
     CatchingUp,
 }
 

@@ -87,9 +87,10 @@ impl Node {
 }
 
 impl View {
-    /// Ranks the targets of a transfer: first those with free disk space, then those with all blob files, then by their entries.
+    /// Ranks the targets of a transfer: first those with free disk space, then those with all blob files, then those that have caught
+    /// up, and then by their entries.
     pub fn fitness(voter: &MemberStatus) -> impl Ord + use<> {
-        (!voter.is_full, !voter.lacks_blob_files, voter.stored)
+        (!voter.is_full, !voter.lacks_blob_files, !voter.is_catching_up, voter.stored)
     }
 
     /// The best target for a transfer from `me`, among the reachable voters.
@@ -160,6 +161,8 @@ mod tests {
         assert_eq!(view.successor_with_space(MemberId(1)), None, "one of three voters has room");
         view.members[1].is_full = false;
         assert_eq!(view.successor_with_space(MemberId(1)), Some(MemberId(2)));
+        view.members[1].is_catching_up = true;
+        assert_eq!(view.successor_with_space(MemberId(1)), Some(MemberId(3)));
         view.members.remove(2);
         assert_eq!(view.successor(MemberId(1)).map(|successor| successor.member.id), Some(MemberId(2)));
     }

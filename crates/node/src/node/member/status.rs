@@ -37,10 +37,13 @@ impl StatusPublisher {
     /// To be called after each event.
     pub(super) fn update(&mut self, cluster: &Cluster, driver: &Driver, now_ns: u64) {
         cluster.commit_index.store(driver.commit_index(), Ordering::Release);
-        if !cluster.has_caught_up() && driver.has_caught_up() {
-            cluster.has_caught_up.store(true, Ordering::Release);
+        if !cluster.has_earlier_log.load(Ordering::Relaxed) && driver.has_caught_up() {
+            cluster.has_earlier_log.store(true, Ordering::Release);
         }
         let leader = driver.leader();
+        if leader == Some(cluster.me()) && cluster.awaits_indexes() {
+            cluster.end_wait_for_indexes();
+        }
         let is_changed = leader != self.leader;
         if is_changed {
             (self.leader, self.since_ns) = (leader, now_ns);
@@ -101,18 +104,29 @@ fn copies(members: &[MemberStatus], me: MemberId, index: Option<u64>) -> usize {
 }
 
 impl Node {
-    /// Whether this member, or another replica of its node, still lacks log that was committed before the start. With a full disk
-    /// it cannot catch up, so that does not count.
+    /// Whether this member, or another replica of its node, has not [caught up](Cluster::has_caught_up) since the start. With a full
+    /// disk it cannot, so that does not count.
     pub fn is_catching_up(&self) -> bool {
-        let lacks_log = |cluster: &Cluster| !cluster.has_caught_up() || cluster.awaits_replicas();
-        self.cluster.as_ref().is_some_and(lacks_log) && !self.journal.is_full()
+        let is_behind = |cluster: &Cluster| !cluster.has_caught_up() || cluster.awaits_replicas();
+        self.cluster.as_ref().is_some_and(is_behind) && !self.journal.is_full()
     }
 }
 
 impl Cluster {
-    /// Whether [`Driver::has_caught_up`] has been true since this member was opened.
+    /// Whether this member has got the log that was committed before it was opened, and has then built its search indexes. A leader
+    /// needs only the log.
     pub fn has_caught_up(&self) -> bool {
-        self.has_caught_up.load(Ordering::Acquire)
+        self.has_earlier_log.load(Ordering::Acquire) && !self.awaits_indexes()
+    }
+
+    /// Whether only its search indexes keep this member from having caught up.
+    pub(crate) fn awaits_indexes(&self) -> bool {
+        self.has_earlier_log.load(Ordering::Acquire) && !self.has_indexes.load(Ordering::Acquire)
+    }
+
+    /// Ends [`Cluster::awaits_indexes`] for good. Later builds do not count, because all members have them at the same time.
+    pub(crate) fn end_wait_for_indexes(&self) {
+        self.has_indexes.store(true, Ordering::Release);
     }
 
     /// Whether this node's replicas of other shards have yet to catch up.
