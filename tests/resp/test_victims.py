@@ -58,10 +58,11 @@ def test_idle_keys_with_one_hash_tag_are_evicted_before_busy_ones(start_server, 
     assert server.call("EXISTS", *BUSY) == len(BUSY)
 
 
-def test_idle_values_with_one_hash_tag_spill_before_busy_ones(server):
+@pytest.mark.parametrize("spilled_kib", [1024, 2300], ids=["a third", "three quarters"])
+def test_idle_values_with_one_hash_tag_spill_before_busy_ones(server, spilled_kib):
     restore(server, BUSY)
     restore(server, [f"{{tag}}{number}" for number in range(2700)], "IDLETIME", 1000)
-    shrink(server, 1 << 20, "used_memory")
+    shrink(server, spilled_kib << 10, "used_memory")
     # The first victim has a sample of only 20 keys.
     assert sum(size < len(VALUE) for size in send(server, (("MEMORY", "USAGE", name) for name in BUSY))) < 5
 

@@ -125,14 +125,20 @@ impl Rule {
         let reads_files = 0 < self.cold_count(partition, db);
         let key_count = if reads_files { partition.db(db).entry_count() } else { index.len() };
         let window_count = (count * key_count / candidate_count.max(1)).min(self.seen_count_max(count));
-        // A quota refuses writes if nothing is found, so no number of queues may hide a key.
-        let queue_count =
-            if matches!(self.scope, Scope::Keys | Scope::Database(_)) { index.queue_count_min() } else { 0 };
+        // A sample without a candidate costs the table its weight, so it looks past the keys that the census has not counted.
+        let uncounted_count = match self.scope {
+            // A quota refuses writes if nothing is found, so no number of queues may hide a key.
+            Scope::Keys | Scope::Database(_) => index.queue_count_min(),
+            // Neighbours are sampled together, so spilled values form runs.
+            Scope::Values => index.spilled_count().min(count * EVICTION_SEEN_FACTOR),
+            Scope::ExpiringKeys => 0,
+        };
         let mut cursor = random % POINT_END;
         let mut passed_points = 0;
         // Neighbours in a table are as random as any keys, and cost one lookup together.
         while sample.found_count < count.min(candidate_count)
-            && sample.seen_count < self.seen_count_max(count) + if sample.found_count == 0 { queue_count } else { 0 }
+            && sample.seen_count
+                < self.seen_count_max(count) + if sample.found_count == 0 { uncounted_count } else { 0 }
             && passed_points < POINT_END
         {
             partition.index(db).prefetch_buckets(cursor, 1);
