@@ -36,6 +36,7 @@ from tests.harness.containers import Image
 from tests.harness.examples import code_blocks, repeat_prompt, repeat_shell, write_files
 from tests.harness.programs import run_program
 from tests.harness.s3_server import s3_client
+from tests.harness.venvs import python_with
 from tests.harness.waiting import WAIT_SECONDS
 
 USUAL_PORTS = {"http": 8080, "amqp": 5672, "amqp-http": 15672, "s3": 9000}
@@ -55,6 +56,13 @@ http {
     include larder.conf;
 }
 """
+EMBEDDING_PACKAGES = (
+    "onnxruntime==1.32.0",
+    "numpy==2.4.6",
+    "tokenizers==1.0.1",
+    "huggingface_hub==1.32.0",
+    "redis==8.2.1",
+)
 PROXY_NAMES = ("larder.example.com", "s3.example.com", "*.s3.example.com")
 
 
@@ -307,6 +315,20 @@ def test_a_test_command_runs_under_larder_dev(tmp_path):
     recipe.shell(command)
     (tmp_path / "shop.py").write_text("def place_order(number, total): pass")
     recipe.shell(command, status=1)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_semantic_search_finds_articles_by_their_meaning(server: Server, tmp_path):
+    """It downloads the model, so it keeps this process's cache, proxies and certificates."""
+    python = Path(python_with(*EMBEDDING_PACKAGES))
+    recipe = Recipe("semantic-search", tmp_path)
+    recipe.env = os.environ | {"PATH": f"{python.parent}:{os.environ['PATH']}"}
+    recipe.use(server)
+    _, *steps = re.split(r"(?m)^\$ ", "".join(recipe.blocks("console")))
+    assert len(steps) == 4
+    for command, _, printed in (step.partition("\n") for step in steps):
+        assert (command, recipe.shell(command)) == (command, printed)
 
 
 @pytest.fixture
