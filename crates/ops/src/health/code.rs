@@ -150,7 +150,7 @@ codes! {
     NoFaultTolerance, "no-fault-tolerance", Notice,
         "Run at least three nodes, with `shard-copies` of 3 or more.";
     SearchIndexSkipped, "search-index-skipped", Notice,
-        "The log says why. Larder has the documents. After you promote it, compare `FT._LIST`, and create what is missing.";
+        "The log says why. Larder has the documents. After you promote it, create the indexes and aliases that are missing.";
     ReplicaIncomplete, "replica-incomplete", Notice,
         "Move jobs and blobs separately. Tell the server what the replica can hold, with `dump-rdb-version` and `replica-modules`.";
     QueuePaused, "queue-paused", Notice,
