@@ -20,6 +20,7 @@ from tests.measure.search_indexes import Command, send
 
 MODEL, DIMENSION_COUNT = "Xenova/all-MiniLM-L6-v2", 384
 QUERY_COUNT, ROUND_COUNT, NEAREST_COUNT = 500, 4, 10
+EXACT_QUERY_COUNT = 50
 # The filter keeps one of these groups.
 GROUP_COUNT = 20
 RECALL_MIN = 0.98
@@ -109,6 +110,13 @@ def recall(found: Sequence[Sequence[int]], exact: Any) -> float:
     return shared / len(found) / NEAREST_COUNT
 
 
+def nearest_commands(condition: str, questions: Any, options: str = "") -> list[Command]:
+    query = f"({condition})=>[KNN {NEAREST_COUNT} @vector $q {options}]"
+    return [
+        ("FT.SEARCH", "idx", query, "NOCONTENT", "PARAMS", 2, "q", one.tobytes(), "DIALECT", 2) for one in questions
+    ]
+
+
 def compare_vectors(server: Server, vectors: Any, questions: Any) -> None:
     numpy, faiss = library("numpy"), library("faiss")
     graph, flat = faiss.IndexHNSWFlat(DIMENSION_COUNT, 16), faiss.IndexFlatL2(DIMENSION_COUNT)
@@ -124,11 +132,7 @@ def compare_vectors(server: Server, vectors: Any, questions: Any) -> None:
             peer_recall = recall(graph.search(questions, NEAREST_COUNT, params=settings)[1], exact)
             if peer_recall >= RECALL_MIN:
                 break
-        query = f"({condition})=>[KNN {NEAREST_COUNT} @vector $q]"
-        commands: list[Command] = [
-            ("FT.SEARCH", "idx", query, "NOCONTENT", "PARAMS", 2, "q", question.tobytes(), "DIALECT", 2)
-            for question in questions
-        ]
+        commands = nearest_commands(condition, questions)
         with server.connect() as client:
             own_recall = recall([list(map(int, client.call(*command)[1:])) for command in commands], exact)
 
@@ -137,6 +141,8 @@ def compare_vectors(server: Server, vectors: Any, questions: Any) -> None:
 
         recalls = f"recall {own_recall:.3f}; faiss {peer_recall:.3f} with efSearch {width}"
         print(f"| nearest in {condition} | {compare(server, commands, peer)} | {recalls}")
+    scans = nearest_commands("*", questions[:EXACT_QUERY_COUNT], "HYBRID_POLICY ADHOC_BF")
+    print(f"| exact | {compare(server, scans, lambda n: flat.search(questions[n : n + 1], NEAREST_COUNT))} |")
 
 
 def main() -> None:
@@ -145,6 +151,7 @@ def main() -> None:
     parser.add_argument(
         "--copies", type=int, default=1, help="of each document; the vectors of the copies are perturbed"
     )
+    parser.add_argument("--partitions", type=int, default=64)
     parser.add_argument("--cache", type=Path, default=Path("target/embeddings.npy"))
     options = parser.parse_args()
     numpy, texts = library("numpy"), descriptions(QUERY_COUNT + options.documents)
@@ -153,7 +160,7 @@ def main() -> None:
     noise = numpy.random.default_rng(1)
     copies = [unit(originals + noise.normal(0, 0.02, originals.shape)) for _ in range(options.copies - 1)]
     stored = numpy.concatenate([originals, *copies])
-    with Server() as server:
+    with Server(f"--partitions {options.partitions}") as server:
         server.start()
         space = ("TYPE", "FLOAT32", "DIM", DIMENSION_COUNT, "DISTANCE_METRIC", "COSINE")
         send(
