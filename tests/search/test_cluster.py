@@ -162,20 +162,24 @@ def test_a_follower_keeps_its_own_index(start_cluster, expected):
     wait_until(lambda: leader.cli("verify").returncode == 0, "the replicas are equal")
 
 
-@pytest.mark.parametrize("db", [MAIN, DETACHED])
-def test_a_restarted_follower_is_not_ready_before_its_index_is_built(start_cluster, db):
+@pytest.mark.parametrize(
+    ("db", "filler_mib"), [(MAIN, 0), (DETACHED, 0), (MAIN, 150)], ids=["main", "shard", "killed"]
+)
+def test_a_restarted_follower_is_not_ready_before_its_index_is_built(start_cluster, db, filler_mib):
     """Otherwise the next step of a rolling restart could make it the leader, and searches would wait."""
-    cluster, document_count = start_cluster(FEW_FILES), 2000
+    cluster, document_count = start_cluster(FEW_FILES, "--maxmemory 64mb"), 2000
     detach(cluster, DETACHED)
     # A thousand different words take much longer to index than to load.
     text = " ".join(f"word{n}" for n in range(1000))
     with connect(cluster.leader(), db) as client:
+        writes = [("HSET", f"doc:{n}", "text", text) for n in range(document_count)]
+        assert client.pipeline(writes) == [1] * document_count
+        for n in range(filler_mib):
+            assert client.pipeline([("SET", f"{n}:{part}", "x" * 1024) for part in range(1024)]) == [b"OK"] * 1024
+        # After a kill, the follower meets the definition only at the end of its log.
         run(client, CREATE)
-        assert (
-            client.pipeline([("HSET", f"doc:{n}", "text", text) for n in range(document_count)]) == [1] * document_count
-        )
     follower = stabilize(cluster).follower()
-    follower.restart()
+    follower.restart(kill=filler_mib != 0)
     wait_until(follower.is_ready, "it is ready")
     with connect(follower, db) as client:
         run(client, "READONLY")

@@ -26,19 +26,24 @@ pub(super) struct StatusPublisher {
     leader: Option<MemberId>,
     since_ns: u64,
     published_ns: u64,
+    /// The commit index when the log from before the start was complete on disk.
+    earlier_index: Option<u64>,
     requests: Vec<CopiesRequest>,
 }
 
 impl StatusPublisher {
     pub(super) fn new(now_ns: u64) -> StatusPublisher {
-        StatusPublisher { leader: None, since_ns: now_ns, published_ns: 0, requests: Vec::new() }
+        StatusPublisher { leader: None, since_ns: now_ns, published_ns: 0, earlier_index: None, requests: Vec::new() }
     }
 
     /// To be called after each event.
     pub(super) fn update(&mut self, cluster: &Cluster, driver: &Driver, now_ns: u64) {
         cluster.commit_index.store(driver.commit_index(), Ordering::Release);
         if !cluster.has_earlier_log.load(Ordering::Relaxed) && driver.has_caught_up() {
-            cluster.has_earlier_log.store(true, Ordering::Release);
+            // The definitions of the indexes, and their documents, are known only when that log is applied.
+            let index = *self.earlier_index.get_or_insert_with(|| driver.commit_index());
+            let applies = driver.has_log() && !cluster.is_stalled() && driver.leader() != Some(cluster.me());
+            cluster.has_earlier_log.store(!applies || index <= cluster.applied_index(driver), Ordering::Release);
         }
         let leader = driver.leader();
         if leader == Some(cluster.me()) && cluster.awaits_indexes() {
@@ -113,7 +118,7 @@ impl Node {
 }
 
 impl Cluster {
-    /// Whether this member has got the log that was committed before it was opened, and has then built its search indexes. A leader
+    /// Whether this member has applied the log that was committed before it was opened, and has then built its search indexes. A leader
     /// needs only the log.
     pub fn has_caught_up(&self) -> bool {
         self.has_earlier_log.load(Ordering::Acquire) && !self.awaits_indexes()
