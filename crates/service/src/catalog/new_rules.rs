@@ -81,9 +81,6 @@ fn find_rule<'v>(value: &'v [u8], prefix: &[u8]) -> Option<&'v [u8]> {
 
 /// The first release that can read a rule about the command `name`, and a feature that no earlier one has.
 fn first_reader(name: &[u8]) -> Option<(&'static str, Features)> {
-    if name.eq_ignore_ascii_case(b"@search") {
-        return Some(("0.5", Features::SEARCH));
-    }
     // Every release accepts a name with a dot, as that of a module's command.
     let number = table().number_of_name(name).filter(|_| !name.contains(&b'.'))?;
     let since = table().by_number(number).since;
