@@ -121,6 +121,19 @@ def test_expired_keys_and_fields_are_not_found_before_they_are_deleted(server):
         assert search(client, "-@t:{tag}") == [1, b"doc:2", [b"n", b"2"]]
 
 
+@pytest.mark.parametrize(("options", "field"), [("", "n"), ("FILTER '!exists(@held)'", "held")], ids=["invalid", "filtered"])
+def test_an_omitted_hash_is_found_once_its_obstacle_has_expired(server, options, field):
+    run(server, "DEBUG SET-ACTIVE-EXPIRE 0")
+    run(server, f"FT.CREATE idx {options} SCHEMA n NUMERIC held TAG t TAG")
+    fill(server, 4, f"'{field}', 'x', 't', 'tag'")
+    commands = [f"HPEXPIRE doc:{number} 20 FIELDS 1 {field}" for number in (1, 2, 3)]
+    commands += [f"HPERSIST doc:2 FIELDS 1 {field}", "DEL doc:3", "FT.SEARCH idx * NOCONTENT"]
+    with server.connect() as client:
+        assert client.pipeline([("MULTI",), *map(str.split, commands), ("EXEC",)])[-1][-1] == [0]
+        wait_for_expiry(client, 20)
+        assert keys(client, "@t:{tag}") == ["doc:1"]
+
+
 @pytest.mark.crash
 @pytest.mark.parametrize("has_checkpoint", [False, True])
 def test_definitions_survive_a_kill(start_server, has_checkpoint):

@@ -172,8 +172,7 @@ impl IndexPart {
                 next = next_live_expiry(hash, now);
             }
         }
-        let deadline = entry.expires().into_iter().chain(next).min();
-        with_document(value, now, &mut |document| self.index.put(entry.key(), document, deadline));
+        with_document(value, now, &mut |document| self.index.put(entry.key(), document, entry.expires(), next));
     }
 }
 

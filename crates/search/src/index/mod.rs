@@ -9,6 +9,7 @@
 //! | `documents` | the key, the deadline and the visibility of each number |
 //! | `terms`, `text` | tags and words, with the documents that have them |
 //! | `numbers`, `vectors` | the values of the other fields |
+//! | `omitted` | the deadlines of hashes that are not documents now |
 //! | `summary` | the counts for FT.INFO |
 //! | `containers`, `numbering` | compact vectors, the rows of a field, and the hash table of keys and terms |
 //!
@@ -19,6 +20,7 @@ mod containers;
 mod documents;
 mod numbering;
 mod numbers;
+mod omitted;
 mod summary;
 mod terms;
 mod text;
@@ -31,6 +33,7 @@ use crate::text::{lowercase, push_lowercase};
 use crate::value::Rank;
 use base::TimeMs;
 use containers::{Renumbering, Rows, Slices, append, bytes_of};
+use omitted::Omitted;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -70,6 +73,7 @@ pub struct Index {
     pub(crate) text: Option<Box<Text>>,
     pub(crate) columns: Box<[Column]>,
     epoch: u64,
+    omitted: Omitted,
     /// How often a document was refused, and the last one.
     failures: Option<Box<(u64, summary::Failure)>>,
 }
@@ -93,6 +97,7 @@ impl Index {
             text: (definition.text_fields(|_| true) != 0).then(Box::default),
             columns: definition.fields.iter().map(Column::new).collect(),
             epoch: next_epoch(),
+            omitted: Omitted::default(),
             failures: None,
             definition,
         }
@@ -108,22 +113,30 @@ impl Index {
         self.epoch
     }
 
-    /// Adds or updates the document of a key. It must be updated again at `deadline`, when it or one of its fields expires.
+    /// Adds or updates the document of a key. It [is due](Index::due_keys) again when the key or the first of its fields expires.
     ///
     /// # Cost
     /// Proportional to the values of the schema's fields. A compaction is proportional to this index.
-    pub fn put(&mut self, key: &[u8], document: Document<'_>, deadline: Option<TimeMs>) {
+    pub fn put(
+        &mut self,
+        key: &[u8],
+        document: Document<'_>,
+        key_expiry: Option<TimeMs>,
+        field_expiry: Option<TimeMs>,
+    ) {
         EXTRACT.with_borrow_mut(|extract| {
             match extract.read(&self.definition, key, document).map_err(|bad| bad.to_string()) {
                 Ok(true) => {
+                    self.omitted.set(key, None);
+                    let deadline = key_expiry.into_iter().chain(field_expiry).min();
                     if let Some((number, hidden)) = self.documents.put(key, extract, deadline) {
                         self.note_hidden(hidden);
                         self.add_values(number, extract);
                     }
                 }
-                Ok(false) => self.remove(key),
+                Ok(false) => self.omit(key, field_expiry),
                 Err(reason) => {
-                    self.remove(key);
+                    self.omit(key, field_expiry);
                     let count = self.failures.as_ref().map_or(0, |failures| failures.0);
                     self.failures =
                         Some(Box::new((count + 1, (key[..key.len().min(256)].into(), reason.as_bytes().into()))));
@@ -136,6 +149,12 @@ impl Index {
 
     /// Removes the document of a key, if it has one.
     pub fn remove(&mut self, key: &[u8]) {
+        self.omit(key, None);
+    }
+
+    /// As [`Index::remove`], but the key is due at `deadline`.
+    fn omit(&mut self, key: &[u8], deadline: Option<TimeMs>) {
+        self.omitted.set(key, deadline);
         let hidden = self.documents.remove(key);
         self.note_hidden(hidden);
         self.compact_if_sparse();
@@ -149,7 +168,7 @@ impl Index {
 
     /// The keys whose deadlines are at or before `now`.
     pub fn due_keys(&self, now: TimeMs) -> impl Iterator<Item = &[u8]> {
-        self.documents.due(now).map(|number| self.documents.key(number))
+        self.documents.due(now).map(|number| self.documents.key(number)).chain(self.omitted.due(now))
     }
 
     /// The keys of all documents.
@@ -169,7 +188,8 @@ impl Index {
     /// Its memory.
     pub fn bytes(&self) -> usize {
         let columns_bytes: usize = self.columns.iter().map(Column::bytes).sum();
-        size_of::<Index>() + self.documents.bytes() + self.text.as_ref().map_or(0, |text| text.bytes()) + columns_bytes
+        let text_bytes = self.text.as_ref().map_or(0, |text| text.bytes());
+        size_of::<Index>() + self.documents.bytes() + self.omitted.bytes() + text_bytes + columns_bytes
     }
 
     /// The value by which a document is sorted, for a field that [has a column](Field::has_column).

@@ -78,7 +78,7 @@ impl Database {
     fn put(&mut self, number: usize, key: Vec<u8>, text: String) {
         let count = self.partitions.len();
         let partition = &mut self.partitions[number % count];
-        partition.index.put(&key, Document::Json(text.as_bytes()), None);
+        partition.index.put(&key, Document::Json(text.as_bytes()), None, None);
         partition.documents.insert(key, text);
     }
 
