@@ -75,7 +75,8 @@ class ShardEpisode(Episode):
 
 def with_declared_keys(words: list) -> list:
     """Has a script declare each of its arguments as a key. They are then in several slots."""
-    if words[0] != b"EVAL" or words[2:3] != [b"0"]:
+    # That would change the meaning of a script that reads `KEYS`.
+    if words[0] != b"EVAL" or words[2:3] != [b"0"] or b"KEYS" in words[1]:
         return words
     return [*words[:2], b"%d" % len(words[3:]), *words[3:], *words[3:]]
 
