@@ -313,8 +313,8 @@ impl<'a> Reply<'a> {
         self.out.capacity().wrapping_sub(self.out.len())
     }
 
-    /// Makes room for an element other than a bulk string. Returns false if it must be left out. The limits of connections count
-    /// such elements only afterwards.
+    /// Makes room for an element. Returns false if it must be left out. The limits of connections count elements other than bulk
+    /// strings only afterwards.
     #[inline]
     fn make_room(&mut self, bytes: usize) -> bool {
         bytes <= self.spare_bytes() || self.enlarge(bytes, bytes)
@@ -384,7 +384,12 @@ impl<'a> Reply<'a> {
         {
             return;
         }
-        self.out.reserve(HEADER_BYTES_MAX + bytes.len() + 2);
+        // A length can be covered although this buffer lacks the capacity, because a script's commands have buffers of their own.
+        let encoded_bytes = HEADER_BYTES_MAX + bytes.len() + 2;
+        if !self.make_room(encoded_bytes) {
+            return;
+        }
+        self.out.reserve(encoded_bytes);
         self.header(b'$', bytes.len() as u64);
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");

@@ -170,18 +170,21 @@ mod tests {
         |reply| reply.verbatim(*b"txt", b"text"),
         |reply| reply.bulk(b"text"),
     ];
-    /// So many elements are twice as large as a buffer that is never refused.
-    const COUNT: usize = budget::UNMEASURED_BYTES_MAX * 2 / 3;
+    /// So many elements are at least three times as large as a buffer that is never refused. That buffer can double once more.
+    const COUNT: usize = budget::UNMEASURED_BYTES_MAX;
 
     #[test]
     fn no_kind_of_element_grows_a_refused_reply() {
-        for (index, element) in ELEMENTS.iter().enumerate() {
-            let (mut out, mut memory) = (Vec::new(), ReplyMemory { receiver_bytes_max: Some(0), ..Default::default() });
+        // An earlier buffer of a script may have been larger than this one.
+        let cases = ELEMENTS.iter().enumerate().flat_map(|case| [(case, 0), (case, 1 << 30)]);
+        for ((index, element), covered_bytes) in cases {
+            let mut out = Vec::new();
+            let mut memory = ReplyMemory { receiver_bytes_max: Some(0), covered_bytes, ..Default::default() };
             let mut reply = Reply::new(&mut out, Protocol::Resp3).limited(&mut memory, true);
             let start = reply.mark();
             (0..COUNT).for_each(|_| element(&mut reply));
             assert!(reply.is_refused(), "{index}");
-            assert!(reply.since(start).len() < budget::UNMEASURED_BYTES_MAX * 7 / 4, "{index}");
+            assert!(reply.since(start).len() < budget::UNMEASURED_BYTES_MAX * 2, "{index}");
             reply.rewind(start);
             reply.error("OOM");
             assert_eq!(out, b"-OOM\r\n");
