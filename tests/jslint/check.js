@@ -8,13 +8,12 @@
 
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import js from "@eslint/js";
 import { ESLint } from "eslint";
 import globals from "globals";
-import ts from "typescript";
+import { API, formatDiagnostics, ModuleKind, ModuleResolutionKind, ScriptTarget } from "typescript/sync";
 
-const FOLDER = fileURLToPath(new URL("../../crates/api/http/src/console", import.meta.url));
+const FOLDER = join(import.meta.dirname, "../../crates/api/http/src/console");
 
 /** Scripts without type annotations. Do not add to this list. */
 const EXEMPT = new Set([
@@ -57,12 +56,19 @@ async function lint(paths) {
  * @param {string[]} paths
  */
 function checkTypes(paths) {
-  const program = ts.createProgram(paths, {
+  using api = new API();
+  const program = api.createProgram(paths, {
     allowJs: true, checkJs: true, strict: true, noEmit: true, types: [],
-    target: ts.ScriptTarget.ESNext, module: ts.ModuleKind.ESNext, moduleResolution: ts.ModuleResolutionKind.Bundler,
+    target: ScriptTarget.ESNext, module: ModuleKind.ESNext, moduleResolution: ModuleResolutionKind.Bundler,
   });
-  const errors = paths.flatMap((path) => ts.getPreEmitDiagnostics(program, program.getSourceFile(path)));
-  return ts.formatDiagnostics(errors, ts.createCompilerHost({}));
+  const errors = [
+    ...program.getConfigFileParsingDiagnostics(),
+    ...program.getProgramDiagnostics(),
+    ...program.getSyntacticDiagnostics(paths),
+    ...program.getSemanticDiagnostics(paths),
+    ...program.getGlobalDiagnostics(),
+  ];
+  return formatDiagnostics(errors, program);
 }
 
 const paths = readdirSync(FOLDER).filter((name) => name.endsWith(".js") && !EXEMPT.has(name)).map((name) => join(FOLDER, name));
