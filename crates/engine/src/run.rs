@@ -97,7 +97,7 @@ pub fn run_hashed(
         },
         None if spec.scope == Scope::Script => locks(engine, session, spec, &args, scratch),
         // The receipt of a message needs a partition.
-        None if session.receipts.is_some() && spec.flags.has(Flags::PUBSUB) => SmallVec::from_slice(&[PartitionId(0)]),
+        None if session.receipts.is_some() && spec.flags.has(Flags::PUBSUB) => SmallVec::from([PartitionId(0)]),
         None => SmallVec::new(),
     };
     let source = if is_large { scratch.source.clone() } else { None };

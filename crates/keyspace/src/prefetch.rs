@@ -34,8 +34,8 @@ const ELEMENT_BYTES_MAX: usize = 1 << 10;
 #[derive(Default)]
 struct Addresses {
     /// The starts of blocks; see [`BLOCK_LINES`].
-    blocks: SmallVec<[usize; 48]>,
-    lines: SmallVec<[usize; 64]>,
+    blocks: SmallVec<usize, 48>,
+    lines: SmallVec<usize, 64>,
 }
 
 /// What a command reads of a key.

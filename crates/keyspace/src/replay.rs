@@ -261,7 +261,7 @@ fn replay_locked(
     fetch: &mut Fetch<'_>,
     garbage: &mut Vec<Garbage>,
 ) -> Result<(), ReplayError> {
-    let mut admitted: SmallVec<[bool; 1]> = SmallVec::new();
+    let mut admitted: SmallVec<bool, 1> = SmallVec::new();
     for (partition, batch) in locked.iter().zip(batches) {
         admitted.push(order.admits(partition, batch)?);
     }
@@ -413,7 +413,7 @@ fn newest_version(partition: &Partition) -> Version {
 fn lock_all<'k>(
     keyspace: &'k Keyspace,
     batches: &[Batch<'_>],
-) -> Result<SmallVec<[MutexGuard<'k, Partition>; 1]>, ReplayError> {
+) -> Result<SmallVec<MutexGuard<'k, Partition>, 1>, ReplayError> {
     let ascend = batches.is_sorted_by(|one, next| one.partition < next.partition);
     if !ascend || batches.last().is_some_and(|last| keyspace.partition_count() <= last.partition.0) {
         return Err(ReplayError::Record);

@@ -302,14 +302,14 @@ impl Keyspace {
             Some(if now.follows_annotations() { interests.with_annotations() } else { interests }.bits())
         };
         // This cannot fail: the closure always returns `Some`.
-        let _ = self.interests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, keep);
+        let _ = self.interests.try_update(Ordering::Relaxed, Ordering::Relaxed, keep);
     }
 
     /// Sets whether the listener wants the names of all changed keys.
     pub fn report_changes(&self, reports: bool) {
         let switch = |now: u32| Some(Interests::from_bits(now).with_changes(reports).bits());
         // This cannot fail: the closure always returns `Some`.
-        let _ = self.interests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, switch);
+        let _ = self.interests.try_update(Ordering::Relaxed, Ordering::Relaxed, switch);
     }
 
     /// Makes transactions update the annotations of the keys that they change. Call it while the partition with the

@@ -319,11 +319,17 @@ fn expiries(settings: &Settings) -> Vec<(&'static str, i64)> {
     found.into_iter().filter_map(|(id, time)| Some((id.row().name, time?))).collect()
 }
 
+/// The cryptography of all TLS connections.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; ADR 0014 says why it is used")]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
 /// Whether no CA in `tls-ca-cert-file` has issued the certificate. Returns `None` if one of the files is not usable.
 fn has_foreign_issuer(settings: &Settings) -> Option<bool> {
     let chain = NamedFile::read(settings, CERT_FILE, "").ok()?.certificates().ok()?;
     let (own, roots) = (ParsedCertificate::try_from(chain.first()?).ok()?, ca_certificates(settings, "").ok()?);
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = provider().signature_verification_algorithms.all;
     Some(matches!(
         verify_server_cert_signed_by_trust_anchor(&own, &roots, &chain[1..], UnixTime::now(), algorithms),
         Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature))
@@ -343,7 +349,7 @@ fn connector(settings: &Settings) -> Result<TlsConnector, TlsError> {
     let (certificates, key) = certificate_and_key(settings)?;
     let roots =
         ca_certificates(settings, "`cluster-tls` needs the certificate authority (CA) of the nodes' certificates")?;
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&versions(settings))
         .expect("every version has ciphers in this provider")
         .with_root_certificates(roots)
@@ -366,7 +372,7 @@ fn replica_config(settings: &Settings) -> Result<ClientConfig, TlsError> {
     } else {
         roots = ca_certificates(settings, "`tls-replication` needs the CA of the primary's certificate")?;
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&versions(settings))
         .expect("every version has ciphers in this provider")
         .with_root_certificates(roots);
@@ -386,7 +392,7 @@ fn certificate_and_key(settings: &Settings) -> Result<(NamedFile, NamedFile), Tl
 }
 
 fn configured(settings: &Settings) -> Result<ServerConfig, TlsError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = provider();
     let (certificates, key) = certificate_and_key(settings)?;
     let chain = certificates.certificates()?;
     let key_der = key.private_key()?;

@@ -218,7 +218,7 @@ impl Node {
         let bytes_max = (self.memory_limit().resident_bytes_max / GARBAGE_DIVISOR).max(GARBAGE_BYTES_MIN);
         // The new values do not count, so that even the largest one is freed in the background.
         let add = |pending: usize| ((pending as u64) < bytes_max).then_some(pending + bytes);
-        if self.pending_garbage_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+        if self.pending_garbage_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
             budget::expect_work(bytes, 1);
             return drop(garbage);
         }

@@ -238,7 +238,7 @@ unsafe fn allocate(layout: Layout, from_mimalloc: unsafe fn(&MiMalloc, Layout) -
         }
         Size::Medium { class } => {
             let take = |kept: usize| Some(kept.saturating_sub(layout.size()));
-            _ = KEPT_BYTES[class].fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+            _ = KEPT_BYTES[class].try_update(Ordering::Relaxed, Ordering::Relaxed, take);
         }
         Size::Small => {}
     }

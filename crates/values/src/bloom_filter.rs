@@ -14,7 +14,7 @@ use crate::pages::{Load, PageMap, Reach, ranks_between};
 use base::codec::put_bytes;
 use base::{Reader, Truncated};
 use bloom::{Filter, ItemHash, Shape};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 
@@ -35,7 +35,7 @@ pub struct BloomFilter {
 /// What an unpaged filter had before an effect: its shape, and some bytes with their offsets.
 pub struct SavedBits {
     shape: Shape,
-    bytes: Vec<(usize, SmallVec<[u8; 1]>)>,
+    bytes: Vec<(usize, SmallVec<u8, 1>)>,
 }
 
 impl SavedBits {
@@ -175,7 +175,7 @@ impl BloomFilter {
 
     /// Saves what `change` is about to change in an unpaged filter.
     pub fn save(&self, change: FilterChange<'_>) -> SavedBits {
-        let byte_at = |position: u64| ((position / 8) as usize, smallvec![self.byte_at(position)]);
+        let byte_at = |position: u64| ((position / 8) as usize, SmallVec::from([self.byte_at(position)]));
         let bytes = match change {
             FilterChange::Shape(_) => Vec::new(),
             FilterChange::Add(item) => self.shape.positions(item).next().into_iter().flatten().map(byte_at).collect(),

@@ -631,7 +631,7 @@ impl Table {
         let start = (self.count != 0).then(|| (random >> 16) as usize % self.main_count)?;
         (0..self.main_count).find_map(|step| {
             let index = (start + step) % self.main_count;
-            let mut chain = smallvec::SmallVec::<[u64; 16]>::new();
+            let mut chain = smallvec::SmallVec::<u64, 16>::new();
             self.each_in_chain(index, &mut |slot| chain.push(slot));
             (!chain.is_empty()).then(|| chain[random as u16 as usize % chain.len()])
         })

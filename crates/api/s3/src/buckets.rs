@@ -145,7 +145,7 @@ pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Resul
         }
         Err(error) => return Err(error),
     }
-    Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{}", input.bucket)) }))
+    Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{}", input.bucket)), bucket_arn: None }))
 }
 
 pub async fn delete(api: &Api, request: S3Request<DeleteBucketInput>) -> S3Result<S3Response<DeleteBucketOutput>> {
@@ -194,7 +194,12 @@ pub async fn list(api: &Api, request: S3Request<ListBucketsInput>) -> S3Result<S
         // A bucket that was deleted meanwhile is left out.
         let Ok(stat) = api.call_as(root(), &[b"BLOB", b"STAT", name.as_bytes()]).await else { continue };
         let created = creation_time(&stat);
-        buckets.push(Bucket { bucket_region: None, creation_date: created.map(timestamp), name: Some(name) });
+        buckets.push(Bucket {
+            bucket_arn: None,
+            bucket_region: None,
+            creation_date: created.map(timestamp),
+            name: Some(name),
+        });
     }
     let owner = Some(owner_named(&api.requester().name()));
     let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());

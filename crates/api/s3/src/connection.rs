@@ -309,7 +309,7 @@ async fn serve_requests(
                 _ = continued.await;
             }
             // The task is cancelled when the server stops.
-            match task.await.unwrap_or_else(|error| Err(HttpError::new(Box::new(error)))).transpose() {
+            match task.await.unwrap_or_else(|error| Err(HttpError::from_std_error(Box::new(error)))).transpose() {
                 Some(response) => response,
                 None => std::future::pending().await,
             }
@@ -363,7 +363,7 @@ fn builder_of(api: &Arc<Api>, config: &Arc<StaticConfigProvider>) -> S3ServiceBu
 }
 
 fn error_response(error: S3Error) -> Result<Response<Body>, HttpError> {
-    error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))
+    error.to_http_response().map_err(|error| HttpError::from_std_error(Box::new(error)))
 }
 
 /// The response to a request that this connection cannot serve, because another node leads.

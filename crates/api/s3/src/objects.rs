@@ -340,8 +340,7 @@ macro_rules! describe {
         let media_type = String::from_utf8_lossy(&blob.media_type).into_owned();
         $output.content_type = Some(if media_type.is_empty() { "binary/octet-stream".to_owned() } else { media_type });
         $output.e_tag = Some(strong_etag(&blob.etag));
-        $output.expires =
-            property("expires").and_then(|date| Timestamp::parse(s3s::dto::TimestampFormat::HttpDate, &date).ok());
+        $output.expires = property("expires").filter(|date| is_date(date));
         $output.last_modified = Some(timestamp(blob.modified_ms));
         $output.metadata = Some(metadata_of(blob));
         $output.parts_count = $read_options.part_number.and(parts_count(blob));
@@ -421,7 +420,7 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     output.content_language = input.response_content_language.or(output.content_language);
     output.content_type = input.response_content_type.or(output.content_type);
     let expires = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
-    output.expires = input.response_expires.or(output.expires);
+    output.expires = input.response_expires.as_ref().map(crate::properties::http_date).or(output.expires);
     let mut response = S3Response::with_headers(output, expires);
     response.headers.extend(tags_header(&blob, wants_tags));
     if is_part {

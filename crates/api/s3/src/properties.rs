@@ -34,7 +34,7 @@ pub struct Properties {
 /// Reads [`Properties`] from the input and the extensions of any request that creates an object.
 macro_rules! properties {
     ($input:expr, $extensions:expr) => {{
-        let expires = $input.expires.as_ref().map($crate::properties::http_date);
+        let expires = $input.expires.clone();
         let storage_class = $input.storage_class.as_ref().map(|class| class.as_str().to_owned());
         $crate::properties::Properties {
             content_type: $input.content_type.clone(),

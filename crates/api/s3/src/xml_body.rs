@@ -105,7 +105,7 @@ fn check_elements(xml: &[u8]) -> S3Result<()> {
     loop {
         match reader.read_event().map_err(|_| s3_error!(MalformedXML))? {
             Event::Start(element) | Event::Empty(element) => {
-                let name = String::from_utf8_lossy(element.name().as_ref()).into_owned();
+                let name = element.name().as_ref().to_owned();
                 match &root {
                     Some(root) => options::check_element(root, &name)?,
                     None => root = Some(name),

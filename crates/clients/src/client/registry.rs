@@ -308,7 +308,7 @@ impl ClientRegistry {
     pub fn sample_held(&self, samples_min: u8) -> usize {
         let age = |held: u8| (held != 0).then(|| held.saturating_add(1));
         let is_old = |client: &&Arc<Client>| {
-            client.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, age).is_ok_and(|held| samples_min < held)
+            client.held.try_update(Ordering::Relaxed, Ordering::Relaxed, age).is_ok_and(|held| samples_min < held)
         };
         self.connected.lock().clients.values().filter(is_old).count()
     }

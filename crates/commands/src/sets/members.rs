@@ -130,7 +130,7 @@ fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, members) = (call.arg(1), call.args.skip(2));
     let set = call.tx.set(key)?;
     let is_new = |member: &&[u8]| set.is_none_or(|set| !set.contains(member));
-    let new: SmallVec<[&[u8]; 8]> = members.iter().filter(is_new).collect();
+    let new: SmallVec<&[u8], 8> = members.iter().filter(is_new).collect();
     let mut added_count = 0;
     if !new.is_empty() {
         added_count = call.tx.set_add(key, new.into_iter())?;
@@ -144,7 +144,7 @@ fn remove(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, members) = (call.arg(1), call.args.skip(2));
     let set = call.tx.set(key)?;
     let is_there = |member: &&[u8]| set.is_some_and(|set| set.contains(member));
-    let there: SmallVec<[&[u8]; 8]> = members.iter().filter(is_there).collect();
+    let there: SmallVec<&[u8], 8> = members.iter().filter(is_there).collect();
     let removed_count = call.tx.set_remove(key, there.into_iter())?;
     if removed_count > 0 {
         call.notify(Event::Set, "srem", key);

@@ -65,9 +65,9 @@ fn pop_one(call: &mut Call<'_>) -> Result<Flow, Error> {
     };
     // The member is copied here, into the record, and into the reply.
     limit.ensure_memory(3 * member.len())?;
-    let mut member = SmallVec::<[u8; 64]>::from_slice(&member);
+    let mut member = SmallVec::<u8, 64>::from(&*member);
     if let Some([chosen]) = call.choose_names(std::iter::once(&member[..])).as_deref() {
-        member = SmallVec::from_slice(chosen);
+        member = SmallVec::from(&chosen[..]);
     }
     call.tx.set_remove(key, std::iter::once(&member[..]))?;
     call.notify(Event::Set, "spop", key);
@@ -198,12 +198,12 @@ fn different<'s>(set: &'s Set, count: usize, random: &mut Random) -> Vec<Member<
         members.truncate(count);
         return members;
     }
-    let mut names = HashSet::<SmallVec<[u8; 24]>, foldhash::fast::RandomState>::default();
+    let mut names = HashSet::<SmallVec<u8, 24>, foldhash::fast::RandomState>::default();
     let mut members = Vec::with_capacity(count);
     while members.len() < count {
         // At most a third of the members are drawn, so three attempts find two new ones on average.
         let drawn = set.sample(random.draw());
-        members.extend(drawn.filter(|member| names.insert(SmallVec::from_slice(member))));
+        members.extend(drawn.filter(|member| names.insert(SmallVec::from(&member[..]))));
     }
     members
 }

@@ -132,7 +132,7 @@ fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
     if !args.count().is_multiple_of(3) || args.count() == 0 || (options.if_absent && options.if_present) {
         return Err(Error::Syntax);
     }
-    let mut pairs = SmallVec::<[(&[u8], f64); 4]>::new();
+    let mut pairs = SmallVec::<(&[u8], f64), 4>::new();
     for index in (0..args.count()).step_by(3) {
         pairs.push((args.at(index + 2), place(args.at(index), args.at(index + 1))?.score()));
     }

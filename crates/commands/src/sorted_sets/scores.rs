@@ -211,7 +211,7 @@ fn add_pairs(call: &mut Call<'_>, start: usize, options: AddOptions) -> Result<F
         return Err(Error::Syntax);
     }
     options.ensure_compatible(pair_count)?;
-    let mut pairs = SmallVec::<[(&[u8], f64); 4]>::new();
+    let mut pairs = SmallVec::<(&[u8], f64), 4>::new();
     for pair in 0..pair_count {
         pairs.push((args.at(2 * pair + 1), parse_f64(args.at(2 * pair)).ok_or(Error::NotFloat)?));
     }
@@ -222,7 +222,7 @@ fn add_pairs(call: &mut Call<'_>, start: usize, options: AddOptions) -> Result<F
 pub(crate) fn add_scored(call: &mut Call<'_>, pairs: &[(&[u8], f64)], options: AddOptions) -> Result<Flow, Error> {
     let key = call.arg(1);
     let mut planned = Planned { set: call.tx.sorted_set(key)?, scores: HashMap::default() };
-    let mut changes = SmallVec::<[(&[u8], f64); 4]>::new();
+    let mut changes = SmallVec::<(&[u8], f64), 4>::new();
     let (mut added_count, mut changed_count, mut last) = (0, 0, None);
     for (member, score) in pairs {
         let current = planned.score(member);
@@ -267,7 +267,7 @@ fn remove(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Ok(Flow::Done);
     };
     let present = call.args.skip(2).iter().filter(|member| set.score(member).is_some());
-    let present: SmallVec<[&[u8]; 8]> = present.collect();
+    let present: SmallVec<&[u8], 8> = present.collect();
     let removed_count = call.tx.sorted_set_remove(key, present.iter().copied())?;
     if removed_count > 0 {
         call.notify(Event::SortedSet, "zrem", key);

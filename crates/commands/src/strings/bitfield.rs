@@ -147,7 +147,7 @@ fn window_bits(window: [u8; WINDOW_BYTES]) -> u128 {
     window.iter().fold(0, |bits, byte| bits << 8 | u128::from(*byte))
 }
 
-type Steps = SmallVec<[Step; 4]>;
+type Steps = SmallVec<Step, 4>;
 
 /// BITFIELD key [GET type offset | SET type offset value | INCRBY type offset by | OVERFLOW WRAP|SAT|FAIL ...]
 pub(crate) fn bitfield(call: &mut Call<'_>) -> Result<Flow, Error> {

@@ -232,7 +232,7 @@ impl Quotas {
     /// Adds `bytes` to the overdraft of a database with this limit and usage.
     pub(crate) fn grow_overdraft(&self, (db, limit): (DbId, u64), used_bytes: u64, bytes: u64) {
         let grow = |overdraft_bytes| Some(grown_overdraft(overdraft_bytes, limit, used_bytes, bytes));
-        _ = self.own_overdrafts[db.index()].fetch_update(Relaxed, Relaxed, grow);
+        _ = self.own_overdrafts[db.index()].try_update(Relaxed, Relaxed, grow);
     }
 
     /// The overdraft of a database that workers have earned on this node.

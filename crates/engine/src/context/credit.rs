@@ -34,7 +34,7 @@ impl Allowance {
     pub fn reserve(&self, wanted: usize) -> usize {
         let granted = |left: i64| left.clamp(0, wanted as i64);
         let (Ok(before) | Err(before)) =
-            self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| Some(left - granted(left)));
+            self.0.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| Some(left - granted(left)));
         granted(before) as usize
     }
 }

@@ -155,7 +155,7 @@ pub fn add_reads(reads: &mut ReadAhead<'_>, db: DbId, spec: &Spec, args: &Args<'
 
 /// Calls `each` with the keys of a command, and what it needs of them.
 pub(crate) fn each_reach<'a>(spec: &Spec, args: &Args<'a>, mut each: impl FnMut(&'a [u8], Reach<'a>)) {
-    let mut keys = smallvec::SmallVec::<[&[u8]; 2]>::new();
+    let mut keys = smallvec::SmallVec::<&[u8], 2>::new();
     spec.keys.each_name(args, |key| keys.push(key));
     for (key, at) in keys.iter().zip(args.count() - keys.len()..) {
         spec.elements.each(args, args.at(at), |reach| each(key, reach));

@@ -74,7 +74,7 @@ struct Tracker {
 struct Remembered {
     /// Its position in `TrackedKeys::order`.
     place: usize,
-    readers: SmallVec<[u64; 2]>,
+    readers: SmallVec<u64, 2>,
 }
 
 struct TrackedKeys {
@@ -145,8 +145,7 @@ impl TrackedKeys {
             return;
         }
         let key: Arc<[u8]> = key.into();
-        self.keys
-            .insert(Arc::clone(&key), Remembered { place: self.order.len(), readers: SmallVec::from_slice(&[id]) });
+        self.keys.insert(Arc::clone(&key), Remembered { place: self.order.len(), readers: SmallVec::from([id]) });
         self.order.push(key);
         self.reader_count += 1;
     }

@@ -24,7 +24,7 @@ pub(crate) fn busy(engine: Engine<'_>) -> Error {
 }
 
 /// Partitions, in ascending order. Those of most commands need no allocation.
-pub type PartitionIds = SmallVec<[PartitionId; 12]>;
+pub type PartitionIds = SmallVec<PartitionId, 12>;
 
 /// The partitions to lock; `None` if there are none.
 #[inline(always)]
@@ -36,7 +36,7 @@ pub(crate) fn partitions(
 ) -> Option<PartitionIds> {
     match (spec.scope, &spec.keys) {
         (Scope::Keys, Keys::Range { first: 1, last: 1, .. }) => {
-            Some(SmallVec::from_slice(&[keyspace.partition_of_slot(hashed.slot_of(args.at(1)))]))
+            Some(SmallVec::from([keyspace.partition_of_slot(hashed.slot_of(args.at(1)))]))
         }
         (Scope::Keys, keys) => Some(partitions_of_keys(keyspace, keys, args, hashed)),
         (Scope::Whole, _) => Some(keyspace.ids().collect()),

@@ -175,7 +175,7 @@ pub fn remember(host: &dyn Host, session: &Session, spec: &Spec, args: &Args<'_>
     if !is_remembered(session, spec) {
         return;
     }
-    let mut keys: SmallVec<[&[u8]; 4]> = SmallVec::new();
+    let mut keys: SmallVec<&[u8], 4> = SmallVec::new();
     spec.keys.each_name(args, |key| keys.push(key));
     if !keys.is_empty() {
         host.tracking().remember(session.id, keys.into_iter());

@@ -123,7 +123,7 @@ impl Inverse {
 
 fn put_deadlines(out: &mut Vec<u8>, db: u8, key: &[u8], hash: &Hash, fields: &Items<'_>, now: TimeMs) {
     let names = || fields.deadlines().map(|field| field.0);
-    let former: SmallVec<[_; 4]> = names().filter_map(|name| Some((name, hash.get(name)?.expires))).collect();
+    let former: SmallVec<_, 4> = names().filter_map(|name| Some((name, hash.get(name)?.expires))).collect();
     // The effect removes a field that has expired.
     if former.iter().any(|field| has_expired(field.1, now)) || fields.deadlines().any(|field| has_expired(field.1, now))
     {
@@ -134,7 +134,7 @@ fn put_deadlines(out: &mut Vec<u8>, db: u8, key: &[u8], hash: &Hash, fields: &It
 }
 
 fn put_fields<'n>(out: &mut Vec<u8>, db: u8, key: &[u8], hash: &Hash, names: impl Iterator<Item = &'n [u8]>) {
-    let (mut present, mut absent) = (SmallVec::<[Field<'_>; 4]>::new(), SmallVec::<[&[u8]; 4]>::new());
+    let (mut present, mut absent) = (SmallVec::<Field<'_>, 4>::new(), SmallVec::<&[u8], 4>::new());
     names.for_each(|name| hash.get(name).map_or_else(|| absent.push(name), |field| present.push(field)));
     if !present.is_empty() {
         effect::put_hash_set(out, db, key, present.iter().map(|field| (field.name, field.value, field.expires)));
@@ -147,7 +147,7 @@ fn put_fields<'n>(out: &mut Vec<u8>, db: u8, key: &[u8], hash: &Hash, names: imp
 fn put_members(out: &mut Vec<u8>, db: u8, key: &[u8], set: &Set, change: &SetChange<'_>) {
     let (SetChange::Add(members) | SetChange::Remove(members)) = change;
     let adds = matches!(change, SetChange::Add(_));
-    let changed: SmallVec<[&[u8]; 4]> = members.names().filter(|member| set.contains(member) != adds).collect();
+    let changed: SmallVec<&[u8], 4> = members.names().filter(|member| set.contains(member) != adds).collect();
     if adds {
         effect::put_set_remove(out, db, key, changed.into_iter());
     } else if !changed.is_empty() {
@@ -156,7 +156,7 @@ fn put_members(out: &mut Vec<u8>, db: u8, key: &[u8], set: &Set, change: &SetCha
 }
 
 fn put_scores<'n>(out: &mut Vec<u8>, db: u8, key: &[u8], set: &SortedSet, members: impl Iterator<Item = &'n [u8]>) {
-    let (mut present, mut absent) = (SmallVec::<[(&[u8], f64); 4]>::new(), SmallVec::<[&[u8]; 4]>::new());
+    let (mut present, mut absent) = (SmallVec::<(&[u8], f64), 4>::new(), SmallVec::<&[u8], 4>::new());
     members.for_each(|name| set.score(name).map_or_else(|| absent.push(name), |score| present.push((name, score))));
     if !present.is_empty() {
         put_sorted_set_put(out, db, key, present.into_iter());

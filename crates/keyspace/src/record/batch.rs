@@ -34,10 +34,10 @@ pub struct Batch<'a> {
 /// # Errors
 /// The body of a `MultiBatch` does not parse.
 #[inline]
-pub fn batches<'a>(head: &RecordHead, body: &'a [u8]) -> Result<SmallVec<[Batch<'a>; 1]>, Truncated> {
+pub fn batches<'a>(head: &RecordHead, body: &'a [u8]) -> Result<SmallVec<Batch<'a>, 1>, Truncated> {
     match head.kind {
         RecordKind::Batch => {
-            Ok(SmallVec::from_buf([Batch { partition: head.partition, version: head.version, effects: body }]))
+            Ok(SmallVec::from([Batch { partition: head.partition, version: head.version, effects: body }]))
         }
         RecordKind::MultiBatch => decode_several(body),
         RecordKind::Image | RecordKind::Mark | RecordKind::Seal | RecordKind::Gap => Ok(SmallVec::new()),
@@ -45,7 +45,7 @@ pub fn batches<'a>(head: &RecordHead, body: &'a [u8]) -> Result<SmallVec<[Batch<
     }
 }
 
-fn decode_several(body: &[u8]) -> Result<SmallVec<[Batch<'_>; 1]>, Truncated> {
+fn decode_several(body: &[u8]) -> Result<SmallVec<Batch<'_>, 1>, Truncated> {
     let mut reader = Reader::new(body);
     let mut batches = SmallVec::new();
     for _ in 0..reader.varint()? {

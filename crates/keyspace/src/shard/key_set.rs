@@ -12,7 +12,7 @@ const SLOT_KEYS_MAX: usize = 64;
 
 /// Some keys of one slot. The default is all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SlotKeys(SmallVec<[u32; 4]>);
+pub struct SlotKeys(SmallVec<u32, 4>);
 
 impl SlotKeys {
     /// The checksums of the keys, ascending. Empty for the whole slot.
@@ -46,7 +46,7 @@ impl KeySet {
 
     /// Adds the keys of a slot that have this checksum.
     pub fn add_checksum(&mut self, slot: u16, checksum: u32) {
-        let SlotKeys(known) = self.0.entry(slot).or_insert_with(|| SlotKeys(SmallVec::from_slice(&[checksum])));
+        let SlotKeys(known) = self.0.entry(slot).or_insert_with(|| SlotKeys(SmallVec::from([checksum])));
         match known.binary_search(&checksum) {
             Err(_) if known.len() == SLOT_KEYS_MAX => *known = SmallVec::new(),
             Err(index) if !known.is_empty() => known.insert(index, checksum),

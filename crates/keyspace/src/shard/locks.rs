@@ -64,7 +64,7 @@ struct Table {
     last_number: u64,
 }
 
-type Queue = SmallVec<[Place; 1]>;
+type Queue = SmallVec<Place, 1>;
 
 /// A ticket in the queue of one slot.
 struct Place {

@@ -137,7 +137,7 @@ impl Tx<'_> {
     #[inline(never)]
     fn call_tracer(&mut self) {
         self.parts.changed_mut().for_each(Part::attach_value);
-        let batches: SmallVec<[TracedBatch<'_>; 4]> =
+        let batches: SmallVec<TracedBatch<'_>, 4> =
             self.parts.changed().map(|part| TracedBatch { partition: &part.guard, effects: &part.effects }).collect();
         let record = TracedRecord { batches: &batches, end: batches[0].partition.revealed, journal: self.journal };
         // A trace begins in all partitions at once, so one that is not traced means that it has ended.

@@ -160,7 +160,7 @@ impl Tx<'_> {
         let notices = self.rare.as_ref().map_or(&[][..], |rare| &rare.notices);
         let wants = self.interests.wants_changes();
         let changed = self.parts.changed().filter(|_| wants);
-        let changes: SmallVec<[&[u8]; 4]> = changed.map(|part| &part.effects[..]).collect();
+        let changes: SmallVec<&[u8], 4> = changed.map(|part| &part.effects[..]).collect();
         let flushes = self.flushes;
         if notices.is_empty() && changes.is_empty() && !(wants && flushes) {
             return;

@@ -617,7 +617,7 @@ impl Node {
     fn spill_some(&self, search: &Search<'_>, id: PartitionId, victims: &[Victim]) -> u64 {
         let now = self.moment().now;
         let mut partition = self.keyspace.lock(id);
-        let mut queues = SmallVec::<[_; 1]>::new();
+        let mut queues = SmallVec::<_, 1>::new();
         let mut freed = 0;
         for victim @ &Victim { db, .. } in victims {
             if FREED_BYTES_PER_LOCK <= freed {

@@ -176,7 +176,7 @@ impl<'t> Translation<'t, '_> {
     /// A batch that needs a transfer continues once another batch has made it, as in a replay.
     fn repeat_effects(&mut self) -> Result<(), Untranslatable> {
         let cursor = |batch: &TracedBatch<'t>| (batch.partition.id(), effects_of(batch), Facts(batch.facts().iter()));
-        let mut cursors: SmallVec<[_; 1]> = self.record.batches.iter().map(cursor).collect();
+        let mut cursors: SmallVec<_, 1> = self.record.batches.iter().map(cursor).collect();
         while !cursors.is_empty() {
             let mut has_advanced = false;
             for (partition, effects, facts) in &mut cursors {

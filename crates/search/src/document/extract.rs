@@ -77,7 +77,7 @@ impl Extract {
     fn read_json<'d>(&mut self, definition: &'d Definition, document: &json::Document<'_>) -> Result<(), BadValue<'d>> {
         // Most paths name a member of the root, and each selection would read all members before that one.
         let is_object = document.root().kind() == Type::Object;
-        let members: SmallVec<[Node<'_>; 32]> = document.root().children().take_while(|_| is_object).collect();
+        let members: SmallVec<Node<'_>, 32> = document.root().children().take_while(|_| is_object).collect();
         for (number, field) in definition.fields.iter().enumerate() {
             let path = field.selector.path.as_ref().expect("the fields of a JSON index have paths");
             let mut push = |node: &Node<'_>| self.push_json(number, field, *node);

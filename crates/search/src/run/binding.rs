@@ -6,7 +6,7 @@ use crate::index::{Index, Values};
 use crate::query::Query;
 use smallvec::SmallVec;
 
-type Ids = SmallVec<[u32; 4]>;
+type Ids = SmallVec<u32, 4>;
 
 /// The terms for one word or one list of tags.
 #[derive(Default)]

@@ -195,7 +195,7 @@ impl<'a> Matcher<'a> {
 
     fn with_word(&self, word: usize, within: Within<'_>) -> Result<Vec<u32>, Error> {
         let Some(text) = self.text() else { return Ok(Vec::new()) };
-        let ids: SmallVec<[(u32, &FieldFilter); 8]> = self.word_ids(word).collect();
+        let ids: SmallVec<(u32, &FieldFilter), 8> = self.word_ids(word).collect();
         self.union_of(&ids, &|(id, filter), found| {
             let is_wanted = |posting| text.is_in_fields(*id, posting, filter);
             self.add_items(text.words.items(*id), |posting: Posting| posting.document, is_wanted, within, found)
@@ -204,7 +204,7 @@ impl<'a> Matcher<'a> {
 
     /// The documents that pass all tests. Those with the lowest estimates come first.
     fn passing_all(
-        mut tests: SmallVec<[(usize, usize); 8]>,
+        mut tests: SmallVec<(usize, usize), 8>,
         within: Within<'_>,
         run: &Test<'_>,
     ) -> Result<Vec<u32>, Error> {
@@ -223,7 +223,7 @@ impl<'a> Matcher<'a> {
         let mut found = Self::passing_all(tests, within, &|word, within| self.with_word(word, within))?;
         if let Some(text) = self.text().filter(|_| !found.is_empty()) {
             let fields = self.query.words[words.start].filter.fields;
-            let ids: SmallVec<[u32; 8]> = words.map(|word| self.binding.word(word).ids[0]).collect();
+            let ids: SmallVec<u32, 8> = words.map(|word| self.binding.word(word).ids[0]).collect();
             self.guard.spend(found.iter().map(|document| text.token_count(*document) / 4).sum())?;
             found.retain(|document| text.has_phrase(*document, &ids, fields));
         }

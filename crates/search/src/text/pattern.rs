@@ -48,7 +48,7 @@ impl Pattern {
                 word.len().abs_diff(term.len()) <= *distance && is_near(word, term, *distance)
             }
             Pattern::Fuzzy(word, distance) => {
-                let term: SmallVec<[char; 32]> = String::from_utf8_lossy(term).chars().collect();
+                let term: SmallVec<char, 32> = String::from_utf8_lossy(term).chars().collect();
                 word.len().abs_diff(term.len()) <= *distance && is_near(word, &term, *distance)
             }
         }

@@ -7,7 +7,6 @@ use net::pem_file;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection, Error, RootCertStore};
@@ -26,7 +25,7 @@ pub(crate) struct TlsOptions {
 impl TlsOptions {
     /// Prepares a connection to `host`. The error names the file or option that cannot be used.
     pub fn client(self, host: &str, settings: &Settings) -> Result<ClientConnection, String> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(net::tls::provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(self.roots(settings)?);

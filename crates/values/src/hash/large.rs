@@ -130,7 +130,7 @@ impl Large {
         let Some(place) = self.find(name) else { return false };
         let field = self.field(self.table.get(place));
         if field.expires != expires {
-            let value = SmallVec::<[u8; 64]>::from_slice(field.value);
+            let value = SmallVec::<u8, 64>::from(field.value);
             self.replace(place, &value, expires);
         }
         true

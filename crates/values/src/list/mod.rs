@@ -26,7 +26,7 @@ use chunk::{CHUNK_BYTES_MAX, Chunk, Span};
 use held::Held;
 use long::Many;
 use packed::Packed;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt;
@@ -52,7 +52,7 @@ impl Default for Form {
 const _: () = assert!(size_of::<List>() <= 24, "a list must leave the other values room for what tells them apart");
 
 /// What a chunk is replaced by after a change in its middle.
-type Changed = SmallVec<[Chunk; 3]>;
+type Changed = SmallVec<Chunk, 3>;
 
 impl List {
     /// An empty list; allocates nothing.
@@ -267,7 +267,7 @@ impl List {
         let Form::One(chunk) = &mut self.form else { unreachable!("there is only one chunk") };
         let mut old = std::mem::take(chunk);
         old.shrink(8);
-        let chunks: Changed = if end == End::Front { smallvec![new, old] } else { smallvec![old, new] };
+        let chunks: Changed = if end == End::Front { SmallVec::from([new, old]) } else { SmallVec::from([old, new]) };
         self.set_chunks(chunks.into_iter().filter(|chunk| !chunk.is_empty()).map(Held::from).collect());
     }
 
@@ -419,13 +419,13 @@ fn spliced(chunk: &Chunk, at: usize, removed: usize, new: &Packed<'_>) -> Change
     let (left_bytes, right_bytes) = (chunk.used_bytes_of(before), chunk.used_bytes_of(behind));
     let fits = |bytes: usize| bytes + new.bytes() <= CHUNK_BYTES_MAX;
     let chunks: Changed = if fits(left_bytes + right_bytes) {
-        smallvec![Chunk::of(&[left, new_span, right])]
+        SmallVec::from([Chunk::of(&[left, new_span, right])])
     } else if left_bytes <= right_bytes && fits(left_bytes) {
-        smallvec![Chunk::of(&[left, new_span]), Chunk::of(&[right])]
+        SmallVec::from([Chunk::of(&[left, new_span]), Chunk::of(&[right])])
     } else if right_bytes < left_bytes && fits(right_bytes) {
-        smallvec![Chunk::of(&[left]), Chunk::of(&[new_span, right])]
+        SmallVec::from([Chunk::of(&[left]), Chunk::of(&[new_span, right])])
     } else {
-        smallvec![Chunk::of(&[left]), Chunk::of(&[new_span]), Chunk::of(&[right])]
+        SmallVec::from([Chunk::of(&[left]), Chunk::of(&[new_span]), Chunk::of(&[right])])
     };
     chunks.into_iter().filter(|chunk| !chunk.is_empty()).collect()
 }

@@ -109,9 +109,9 @@ impl NameMap {
     }
 
     /// The key of `name` in the pages.
-    pub(crate) fn key_of(&self, name: &[u8]) -> SmallVec<[u8; 64]> {
-        let mut key = SmallVec::from_slice(&point_bytes(self.point_of(name)));
-        key.extend_from_slice(name);
+    pub(crate) fn key_of(&self, name: &[u8]) -> SmallVec<u8, 64> {
+        let mut key = SmallVec::from(point_bytes(self.point_of(name)));
+        key.extend_from_slice_copy(name);
         key
     }
 

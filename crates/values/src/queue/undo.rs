@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 pub struct SavedQueue {
     counters: Counters,
     settings: Settings,
-    jobs: SmallVec<[SavedJob; 1]>,
+    jobs: SmallVec<SavedJob, 1>,
     /// Deduplication keys.
     keys: Vec<(Box<[u8]>, Option<Holder>)>,
     other: Option<Other>,

@@ -26,11 +26,11 @@ pub struct Paged {
     pub order: PageMap,
 }
 
-fn key_of(&Scored { member, score }: &Scored<'_>) -> SmallVec<[u8; 64]> {
+fn key_of(&Scored { member, score }: &Scored<'_>) -> SmallVec<u8, 64> {
     // Adding zero turns -0 into 0.
     let bits = (score + 0.0).to_bits();
-    let mut key = SmallVec::from_slice(&(if bits & SIGN == 0 { bits | SIGN } else { !bits }).to_be_bytes());
-    key.extend_from_slice(member);
+    let mut key = SmallVec::from((if bits & SIGN == 0 { bits | SIGN } else { !bits }).to_be_bytes());
+    key.extend_from_slice_copy(member);
     key
 }
 

@@ -99,9 +99,9 @@ pub(super) struct SavedReading {
     progress: Progress,
     /// The name of a consumer, and its state if it existed.
     consumer: Option<(Box<[u8]>, Option<SavedConsumer>)>,
-    pending: SmallVec<[(StreamId, Option<PendingWith>); 1]>,
+    pending: SmallVec<(StreamId, Option<PendingWith>), 1>,
     /// The numbers of consumers, each with its `paged_count`.
-    paged_counts: SmallVec<[(u32, usize); 1]>,
+    paged_counts: SmallVec<(u32, usize), 1>,
 }
 
 struct SavedConsumer {

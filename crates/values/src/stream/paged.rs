@@ -27,12 +27,12 @@ pub struct Paged {
     pub(super) last: StreamId,
 }
 
-fn key_of(id: StreamId) -> SmallVec<[u8; 18]> {
+fn key_of(id: StreamId) -> SmallVec<u8, 18> {
     let mut key = SmallVec::new();
     for number in [id.ms, id.seq] {
         let bytes = &number.to_be_bytes()[number.leading_zeros() as usize / 8..];
         key.push(bytes.len() as u8);
-        key.extend_from_slice(bytes);
+        key.extend_from_slice_copy(bytes);
     }
     key
 }

@@ -68,7 +68,7 @@ impl Table {
     }
 
     /// The slots between two cursors.
-    fn window(&self, start: u64, width: u64) -> SmallVec<[u64; WINDOW_COUNT_MAX]> {
+    fn window(&self, start: u64, width: u64) -> SmallVec<u64, WINDOW_COUNT_MAX> {
         let (mut slots, mut cursor) = (SmallVec::new(), start);
         loop {
             cursor = self.scan(cursor, |slot| slots.push(slot));
@@ -93,7 +93,7 @@ pub struct Slots<'a> {
     cursor: u64,
     done: bool,
     /// The rest of the current bucket.
-    pending: SmallVec<[u64; 16]>,
+    pending: SmallVec<u64, 16>,
 }
 
 impl Iterator for Slots<'_> {

@@ -16,7 +16,7 @@ use crate::string::PagedBytes;
 use crate::value::{Kind, Value};
 use base::codec::put_varint;
 use base::{Reader, Truncated};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 impl Value {
     /// Whether it is a collection in pages.
@@ -61,16 +61,16 @@ impl Value {
     }
 
     /// Its maps. There are none unless it is paged.
-    pub fn maps(&self) -> SmallVec<[&PageMap; 2]> {
+    pub fn maps(&self) -> SmallVec<&PageMap, 2> {
         let maps = match self {
-            Value::Hash(hash) => hash.paged().map(|hash| smallvec![&hash.fields.pages, &hash.expiries]),
-            Value::Set(set) => set.paged().map(|members| smallvec![&members.pages]),
-            Value::SortedSet(set) => set.paged().map(|set| smallvec![&set.scores.pages, &set.order]),
-            Value::List(list) => list.paged().map(|list| smallvec![&list.pages]),
+            Value::Hash(hash) => hash.paged().map(|hash| SmallVec::from([&hash.fields.pages, &hash.expiries])),
+            Value::Set(set) => set.paged().map(|members| SmallVec::from([&members.pages])),
+            Value::SortedSet(set) => set.paged().map(|set| SmallVec::from([&set.scores.pages, &set.order])),
+            Value::List(list) => list.paged().map(|list| SmallVec::from([&list.pages])),
             Value::Stream(stream) => Some(stream.maps().collect()),
-            Value::PagedBytes(string) => Some(smallvec![&string.pages]),
+            Value::PagedBytes(string) => Some(SmallVec::from([&string.pages])),
             Value::Bytes(_) | Value::Queue(_) | Value::NameBlock(_) | Value::Json(_) => None,
-            Value::Bloom(filter) => filter.pages.as_deref().map(|pages| smallvec![pages]),
+            Value::Bloom(filter) => filter.pages.as_deref().map(|pages| SmallVec::from([pages])),
         };
         maps.unwrap_or_default()
     }

@@ -15,7 +15,7 @@ pub fn routing_keys<'p>(key: &'p [u8], properties: &Properties<'p>) -> RoutingKe
 }
 
 /// The routing keys of a message. Most messages have one.
-pub type RoutingKeys<'p> = SmallVec<[&'p [u8]; 1]>;
+pub type RoutingKeys<'p> = SmallVec<&'p [u8], 1>;
 
 /// Refuses a header `CC` or `BCC` that is not an array.
 fn validate_cc(properties: &Properties<'_>) -> Result<(), Refusal> {

@@ -17,15 +17,15 @@ pub(super) fn texts_of(document: &str, name: &str) -> Option<Vec<String>> {
             Event::End(element) => {
                 depth = depth.checked_sub(1)?;
                 let text = std::mem::take(&mut text);
-                if element.local_name().as_ref() == name.as_bytes() {
+                if element.local_name().as_ref() == name {
                     texts.push(text);
                 }
             }
-            Event::Text(part) => text.push_str(&part.decode().ok()?),
-            Event::CData(part) => text.push_str(&part.decode().ok()?),
+            Event::Text(part) => text.push_str(&part),
+            Event::CData(part) => text.push_str(&part),
             Event::GeneralRef(reference) => match reference.resolve_char_ref().ok()? {
                 Some(character) => text.push(character),
-                None => text.push_str(resolve_xml_entity(&reference.decode().ok()?)?),
+                None => text.push_str(resolve_xml_entity(&reference)?),
             },
             Event::Eof => return (depth == 0 && document.contains('<')).then_some(texts),
             _ => {}

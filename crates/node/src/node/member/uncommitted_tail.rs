@@ -25,7 +25,7 @@ impl UncommittedTail {
     pub(crate) fn resolve(&self, certain: Position) {
         let is_over = |end: u64| (end <= certain.to_raw()).then_some(0);
         // If this fails, the tail remains.
-        let _ = self.end.fetch_update(Ordering::AcqRel, Ordering::Acquire, is_over);
+        let _ = self.end.try_update(Ordering::AcqRel, Ordering::Acquire, is_over);
     }
 
     pub(super) fn exists(&self) -> bool {
