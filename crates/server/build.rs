@@ -10,7 +10,7 @@ const ROOT: &str = "../..";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    let suffix = commit().map(|commit| format!("+{commit}")).unwrap_or_default();
+    let suffix = commit().map_or_default(|commit| format!("+{commit}"));
     println!("cargo::rustc-env=BUILD_VERSION={}{suffix}", env!("CARGO_PKG_VERSION"));
 }
 

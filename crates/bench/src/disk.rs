@@ -117,7 +117,7 @@ impl Flags {
             )
         } else {
             let limit_mib = self.maxmemory_mib.or(self.no_cgroup.then_some(self.memory_mib / 2));
-            limit_mib.map(|limit| format!("--maxmemory {limit}mb ")).unwrap_or_default() + &self.larder_flags
+            limit_mib.map_or_default(|limit| format!("--maxmemory {limit}mb ")) + &self.larder_flags
         };
         text.split_whitespace().map(String::from).collect()
     }

@@ -148,7 +148,7 @@ impl Baseline {
     /// Its entry in a page's list of versions.
     pub fn version(&self) -> Option<(&'static str, String)> {
         let version = report::version(self.program.as_ref()?);
-        let commit = self.commit.as_ref().map(|commit| format!(", commit {commit}")).unwrap_or_default();
+        let commit = self.commit.as_ref().map_or_default(|commit| format!(", commit {commit}"));
         Some((Contestant::Baseline.name(), format!("{version}{commit}")))
     }
 }

@@ -312,7 +312,7 @@ impl Statistics {
         if !reaches_threshold(self.settings.slowlog_from_us(), held_ns / 1000) {
             return;
         }
-        let name = client.command().map(|number| table().full_name(number).into_bytes()).unwrap_or_default();
+        let name = client.command().map_or_default(|number| table().full_name(number).into_bytes());
         let waits = Waits::of(wait, held_ns);
         let measurement = Measurement { measure: held_ns / 1000, time_seconds: crate::wall_us() / 1_000_000, waits };
         self.logs[LogKind::Held as usize].record_args(

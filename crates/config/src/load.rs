@@ -518,7 +518,7 @@ pub(super) mod tests {
     }
 
     fn refusal(text: &str) -> String {
-        from_file(text).err().map(|error| error.to_string()).unwrap_or_default()
+        from_file(text).err().map_or_default(|error| error.to_string())
     }
 
     #[test]

@@ -69,7 +69,7 @@ impl RedisCommandLine {
             let (name, attached) = flag.split_at(flag.find([' ', '=']).unwrap_or(flag.len()));
             let name = name.to_ascii_lowercase();
             if name != "config" && !is_directive(&name) {
-                let hint = nearest_name(&name).map(|name| format!("; did you mean --{name}?")).unwrap_or_default();
+                let hint = nearest_name(&name).map_or_default(|name| format!("; did you mean --{name}?"));
                 return Err(format!("unknown option --{name}{hint}"));
             }
             let mut values = match attached.strip_prefix('=') {

@@ -35,7 +35,7 @@ pub fn output_limits(text: &str, current: &str) -> Result<String, String> {
         return Err("Wrong number of arguments in buffer limit configuration.".to_owned());
     }
     let mut limits = split_limits(current);
-    for group in words.chunks_exact(CLASS_WORDS) {
+    for group in words.as_chunks::<CLASS_WORDS>().0 {
         let index = class_index(group[0])?;
         limits[index] = class_limit(&group[1..])?;
     }
@@ -47,7 +47,7 @@ pub fn output_limits(text: &str, current: &str) -> Result<String, String> {
 pub fn split_limits(normal: &str) -> [(u64, u64, u64); CLIENT_CLASSES.len()] {
     let words: Vec<&str> = normal.split_whitespace().collect();
     let mut limits = [(0, 0, 0); CLIENT_CLASSES.len()];
-    for (limit, group) in limits.iter_mut().zip(words.chunks_exact(CLASS_WORDS)) {
+    for (limit, group) in limits.iter_mut().zip(words.as_chunks::<CLASS_WORDS>().0) {
         *limit = class_limit(&group[1..]).unwrap_or_default();
     }
     limits

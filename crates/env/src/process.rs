@@ -73,7 +73,7 @@ pub fn host_name() -> String {
 }
 
 fn kernel_value(name: &str) -> String {
-    fs::read_to_string(format!("/proc/sys/kernel/{name}")).map(|text| text.trim_end().to_owned()).unwrap_or_default()
+    fs::read_to_string(format!("/proc/sys/kernel/{name}")).map_or_default(|text| text.trim_end().to_owned())
 }
 
 #[cfg(test)]

@@ -340,7 +340,7 @@ impl Partition {
     pub fn used_dbs(&self) -> impl Iterator<Item = u8> + use<> {
         let bits = self.used_dbs;
         debug_assert!(self.dbs.iter().enumerate().all(|(number, db)| bits >> number & 1 == 1 || db.is_unused()));
-        (0..(u64::BITS - bits.leading_zeros()) as u8).filter(move |db| bits >> db & 1 == 1)
+        (0..bits.bit_width() as u8).filter(move |db| bits >> db & 1 == 1)
     }
 
     /// Removed values that another thread should free.

@@ -610,7 +610,7 @@ impl<'a> Tx<'a> {
     /// The values that stopped this transaction with [`Stop::Spilled`]. Fetch them and run the command again.
     pub fn take_spilled(&mut self) -> Vec<Spilled> {
         assert!(!self.has_changes(), "a command is run anew only if it changed nothing");
-        self.rare.take().map(|rare| rare.missing).unwrap_or_default()
+        self.rare.take().map_or_default(|rare| rare.missing)
     }
 
     /// The value at `key`, whatever its type. Leaves the access clock alone.

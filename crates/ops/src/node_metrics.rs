@@ -5,7 +5,7 @@
 use crate::health::Monitor;
 use crate::metrics::{Histogram, Metric, MetricsSource, Readings};
 use crate::quotas;
-use clients::distribution::{BUCKET_COUNT, bucket_end_ns};
+use clients::distribution::bucket_end_ns;
 use clients::statistics::queues::QueueView;
 use clients::statistics::{CommandTotals, Counter};
 use cluster::blobs::Placer;
@@ -181,8 +181,8 @@ fn sync_histogram(times: &SyncTimes) -> Histogram {
 fn histogram(totals: &CommandTotals) -> Histogram {
     let mut buckets: Vec<(f64, u64)> = Vec::new();
     let mut waiting = 0;
-    for bucket in 0..BUCKET_COUNT {
-        waiting += totals.buckets[bucket];
+    for (bucket, count) in totals.buckets.iter().enumerate() {
+        waiting += count;
         let end_ns = bucket_end_ns(bucket);
         if end_ns.is_power_of_two() && OCTAVES.contains(&buckets.len()) {
             buckets.push((end_ns as f64 / 1e9, std::mem::take(&mut waiting)));
@@ -358,8 +358,12 @@ mod tests {
 
     #[test]
     fn a_histogram_keeps_every_call() {
-        let mut totals =
-            CommandTotals { rejected: 0, failed: 0, duration_ns: 5_000_000_000, buckets: vec![0; BUCKET_COUNT] };
+        let mut totals = CommandTotals {
+            rejected: 0,
+            failed: 0,
+            duration_ns: 5_000_000_000,
+            buckets: vec![0; clients::distribution::BUCKET_COUNT],
+        };
         for duration_ns in [10, 1500, 1_000_000, 4_000_000_000] {
             totals.buckets[bucket_of(duration_ns)] += 1;
         }

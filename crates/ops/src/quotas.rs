@@ -196,7 +196,7 @@ fn report_refusals(server: &Server, earlier: &BTreeMap<Vec<u8>, u64>) -> BTreeMa
         let row = quota.kind.row(&quota.name);
         if earlier.get(&row) != Some(&count) {
             // The name of a bucket or a virtual host is left out, because other tenants can read the report.
-            let of_database = quota.database().map(|db| format!(" of database {}", db.0)).unwrap_or_default();
+            let of_database = quota.database().map_or_default(|db| format!(" of database {}", db.0));
             server.statistics.failures.note(Failure::Quota, format!("{}{of_database}", quota.kind.name()));
         }
         counts.insert(row, count);

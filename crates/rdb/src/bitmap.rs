@@ -72,7 +72,7 @@ fn containers(reader: &mut Reader<'_>, first_bit: u64, bits: &mut Bits) -> Resul
     if run_flags.is_empty() || OFFSETS_COUNT_MIN <= count {
         reader.take(4 * count)?;
     }
-    for (at, head) in heads.chunks_exact(4).enumerate() {
+    for (at, head) in heads.as_chunks::<4>().0.iter().enumerate() {
         let low = u64::from(u16::from_le_bytes([head[0], head[1]]));
         let bit_count = usize::from(u16::from_le_bytes([head[2], head[3]])) + 1;
         let is_runs = run_flags.get(at / 8).is_some_and(|flags| flags >> (at % 8) & 1 == 1);

@@ -122,7 +122,7 @@ fn int_13(head: u8, low: u8) -> i64 {
 fn back(element_bytes: usize) -> ([u8; 5], usize) {
     // One more for the lengths that fill all bits of two or more bytes.
     let needs = if 0x7f < element_bytes { element_bytes + 1 } else { element_bytes | 1 };
-    let groups = (usize::BITS - needs.leading_zeros()).div_ceil(7) as usize;
+    let groups = needs.bit_width().div_ceil(7) as usize;
     assert!(groups <= 5, "an element fits the 32-bit size of its listpack");
     let mut back = [0; 5];
     for (at, byte) in back[..groups].iter_mut().enumerate() {

@@ -35,7 +35,7 @@ const FURTHER: u8 = 16;
 ///
 /// If the set has a further feature, the word also has all features from number 9 up to it.
 pub const fn pack_features(features: u64) -> u16 {
-    match u64::BITS - (features >> u16::BITS).leading_zeros() {
+    match (features >> u16::BITS).bit_width() {
         0 => features as u16,
         count => u16::from_le_bytes([features as u8 | FURTHER, count as u8]),
     }

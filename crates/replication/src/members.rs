@@ -267,7 +267,7 @@ fn read_members(reader: &mut Reader<'_>) -> Option<Members> {
     let (hash_seed, index, last_id) = (reader.u64().ok()?, reader.u64().ok()?, reader.u64().ok()?);
     let count = reader.varint().ok()?;
     let list: Option<Vec<Member>> = (0..count).map(|_| read_member(reader)).collect();
-    Some(Members { cluster, hash_seed, index, last_id, list: list? }).filter(|_| reader.is_empty())
+    reader.is_empty().then_some(Members { cluster, hash_seed, index, last_id, list: list? })
 }
 
 fn put_member(out: &mut Vec<u8>, member: &Member) {

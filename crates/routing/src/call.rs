@@ -297,7 +297,8 @@ impl Call {
         let next = move || {
             let mut first = None;
             for index in 0..reader.varint().ok()? {
-                first = first.or(Some(reader.bytes().ok()?).filter(|_| index == 1));
+                let word = reader.bytes().ok()?;
+                first = first.or((index == 1).then_some(word));
             }
             Some(first)
         };

@@ -61,7 +61,7 @@ impl LargeCommand {
 
     /// The size of its encoding.
     pub fn encoded_bytes(&self) -> usize {
-        let varint_bytes = |number: usize| (usize::BITS - (number | 1).leading_zeros()).div_ceil(7) as usize;
+        let varint_bytes = |number: usize| (number | 1).bit_width().div_ceil(7) as usize;
         let sizes = (0..self.ranges.count()).map(|index| self.sent_argument(index).len());
         varint_bytes(self.ranges.count()) + sizes.map(|bytes| varint_bytes(bytes) + bytes).sum::<usize>()
     }

@@ -461,7 +461,7 @@ mod tests {
     }
 
     fn print_cluster_request(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
-        let address = request.server.map(|server| server.address(&loaded.settings)).unwrap_or_default();
+        let address = request.server.map_or_default(|server| server.address(&loaded.settings));
         exit_status(writeln!(out, "{address} {:?}", request.task))
     }
 

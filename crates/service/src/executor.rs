@@ -329,7 +329,7 @@ impl Executor {
     #[inline]
     pub fn has_slot(&self) -> bool {
         !self.client.is_provisional()
-            || self.server.claim_slot(&self.client, Some(&self.session.user).filter(|_| self.session.is_authenticated))
+            || self.server.claim_slot(&self.client, self.session.is_authenticated.then_some(&self.session.user))
     }
 
     /// Restores the user that new connections have.

@@ -29,7 +29,7 @@ pub fn request(server: &ConnectOptions, target: &Path, is_kept: bool, loaded: &L
 
 fn print_result(out: &mut dyn Write, reply: &Value) -> Exit {
     let Value::Array(parts) = reply else { return Exit::Failed };
-    let text = |at: usize| parts.get(at).and_then(Value::as_bytes).map(String::from_utf8_lossy).unwrap_or_default();
+    let text = |at: usize| parts.get(at).and_then(Value::as_bytes).map_or_default(String::from_utf8_lossy);
     let bytes = |at: usize| match parts.get(at) {
         Some(Value::Integer(bytes)) => *bytes,
         _ => 0,

@@ -72,7 +72,7 @@ pub(crate) fn to_json(value: &Value) -> Json {
     match value {
         Value::Array(items) if items.first().is_some_and(|first| first.as_bytes().is_some()) => {
             let name = |name: &Value| String::from_utf8_lossy(name.as_bytes().unwrap_or_default()).into_owned();
-            Json::Object(items.chunks_exact(2).map(|pair| (name(&pair[0]), to_json(&pair[1]))).collect())
+            Json::Object(items.as_chunks::<2>().0.iter().map(|pair| (name(&pair[0]), to_json(&pair[1]))).collect())
         }
         Value::Array(items) => items.iter().map(to_json).collect(),
         Value::Integer(number) => json!(number),

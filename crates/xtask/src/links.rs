@@ -22,7 +22,7 @@ pub fn documents() -> Result<Vec<Source>, Failure> {
         let path = entry.map_err(io)?.path();
         if path.extension().is_some_and(|found| found == "md") {
             let text = fs::read_to_string(&path).map_err(io)?;
-            documents.push(Source { path: path.file_name().map(Into::into).unwrap_or_default(), text });
+            documents.push(Source { path: path.file_name().map_or_default(Into::into), text });
         }
     }
     Ok(documents)

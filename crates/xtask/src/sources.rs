@@ -120,7 +120,7 @@ fn parents(path: &Path) -> Vec<PathBuf> {
 /// The module's name: the file's, or its folder's for a `mod.rs`.
 fn stem(path: &Path) -> String {
     let named = if path.ends_with("mod.rs") { path.parent().unwrap_or(path) } else { path };
-    named.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default()
+    named.file_stem().map_or_default(|stem| stem.to_string_lossy().into_owned())
 }
 
 #[cfg(test)]

@@ -129,7 +129,7 @@ pub(crate) async fn named_files(coordinator: &Coordinator, firsts: RangeInclusiv
             };
             let [ids, next] = page.elements() else { return None };
             let ids = ids.to_bytes();
-            let ids = ids.chunks_exact(16).map(|id| BlobFileId(id.try_into().expect("an id has 16 bytes")));
+            let ids = ids.as_chunks::<16>().0.iter().copied().map(BlobFileId);
             files.extend(ids.filter(|id| (first..=last).contains(&id.0[0])));
             while IDS_MAX < files.len() && first < last {
                 last -= 1;

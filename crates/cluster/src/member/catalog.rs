@@ -316,7 +316,7 @@ pub(crate) async fn maintain(server: Arc<Server>) {
 async fn fetch_newer(server: Arc<Server>) {
     let Some(cluster) = &server.node.cluster else { return };
     let mut asked_leader = None;
-    for turn in 0_usize.. {
+    for turn in 0..usize::MAX {
         let leader = cluster.leader().filter(|_| has_quorum(cluster));
         if leader.is_none() || leader == Some(cluster.me()) {
             asked_leader = None;

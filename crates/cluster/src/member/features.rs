@@ -160,6 +160,6 @@ pub(crate) async fn serve(node: &Node, mut stream: Stream) -> io::Result<()> {
     } else {
         Err(Refusal::OldRelease)
     };
-    write_text(&mut stream, &answer.err().map(|refusal| refusal.to_string()).unwrap_or_default()).await?;
+    write_text(&mut stream, &answer.err().map_or_default(|refusal| refusal.to_string())).await?;
     stream.flush().await
 }

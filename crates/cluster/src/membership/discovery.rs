@@ -266,7 +266,7 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
             };
             let request = Removal { cluster: ClusterId(cluster_id), member, instance: InstanceId(instance), requester };
             let removed = replacement::remove(coordinator, request).await;
-            write_text(&mut stream, &removed.err().map(|refusal| refusal.to_string()).unwrap_or_default()).await?;
+            write_text(&mut stream, &removed.err().map_or_default(|refusal| refusal.to_string())).await?;
             stream.flush().await
         }
         _ => Ok(()),

@@ -168,7 +168,7 @@ fn follow_rescue(
         cluster.ok_or_else(|| usage(&"`keep-blobs` takes the cluster ID that `larder cluster rescue` has printed"))?;
     let own = retired.clone().or_else(|| Some(files?.retirement("")));
     let Some(own) = own.filter(|own| own.cluster != Some(cluster)) else { return Ok(retired) };
-    let history = own.cluster.map(|current| History::read(&settings.data_dir(), current)).unwrap_or_default();
+    let history = own.cluster.map_or_default(|current| History::read(&settings.data_dir(), current));
     if history.former(cluster).is_some_and(|former| former.is_left_together) {
         // The setting remains from an earlier rescue.
         return Ok(retired);

@@ -164,7 +164,10 @@ fn open_files(node: &Node, dir: &Path) -> io::Result<Vec<CopiedFile>> {
 async fn drain(coordinator: &Coordinator, key: (u64, u32)) -> io::Result<()> {
     let shards = Arc::clone(ShardManager::of(&coordinator.server));
     let server = shards.server_of(key.1).ok_or_else(deposed)?;
-    let epoch = Some(server.node.leader_epoch()).filter(|_| !server.must_forward()).ok_or_else(deposed)?;
+    let epoch = server.node.leader_epoch();
+    if server.must_forward() {
+        return Err(deposed());
+    }
     let ticket = server.drain_transactions(server.share(), DRAIN_TIME_MAX).await;
     let ticket = ticket.ok_or_else(|| io::Error::other("a transaction over several shards does not end"))?;
     server.node.settle(epoch, server.node.journal.effects_end()).await.map_err(|_| deposed())?;

@@ -252,7 +252,7 @@ struct Hooks {
 
 impl Hooks {
     fn with(&self, work: impl FnOnce(Arc<Replica>)) {
-        self.replica.upgrade().map(work).unwrap_or_default();
+        self.replica.upgrade().map_or_default(work);
     }
 }
 

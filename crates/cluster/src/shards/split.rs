@@ -108,7 +108,7 @@ pub(super) async fn ask(
             net::tasks::spawn(async move {
                 let error = run(&coordinator, &parent, child, pending).await.err();
                 let splits = &ShardManager::of(&coordinator.server).splits;
-                splits.note(number, child, Attempt::Ended(error.map(|error| error.to_string()).unwrap_or_default()));
+                splits.note(number, child, Attempt::Ended(error.map_or_default(|error| error.to_string())));
                 splits.ended.notify_waiters();
             });
         }

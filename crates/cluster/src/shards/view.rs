@@ -34,7 +34,7 @@ impl ShardManager {
         let reports = self.reports.read();
         let plan = cluster.leader().and_then(|leader| reports.of(leader.0)?.plan.as_ref());
         let shard = |number: u32, share: Share, parent: Option<u32>| {
-            let lead = reports.groups().get(&number).map(|led| led.lead.clone()).unwrap_or_default();
+            let lead = reports.groups().get(&number).map_or_default(|led| led.lead.clone());
             let replica = |(member, votes)| ReplicaView {
                 node: node_of(member),
                 votes,

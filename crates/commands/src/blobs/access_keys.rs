@@ -226,7 +226,7 @@ fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
         _ => call.host.users().deletions().creation_time(&user, call.now()),
     };
     // A new secret must not lift the restrictions of a key.
-    let mut options = before.map(|key| key.options).unwrap_or_default();
+    let mut options = before.map_or_default(|key| key.options);
     for at in (options_from..count).step_by(2) {
         options.set(call.arg(at), call.arg(at + 1))?;
     }

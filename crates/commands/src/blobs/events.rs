@@ -101,7 +101,7 @@ fn reserve_job(call: &mut Call<'_>, queue: &[u8], earlier_count: usize) -> Resul
     };
     let (settings, length) = match call.tx.queue(queue) {
         Err(Stop::WrongType) => return Err(refused("WRONGTYPE", "was replaced by a key of another type")),
-        found => found?.map(|found| (*found.settings(), found.len())).unwrap_or_default(),
+        found => found?.map_or_default(|found| (*found.settings(), found.len())),
     };
     if settings.refuses_jobs() {
         return Err(refused("PAUSED", "is paused"));

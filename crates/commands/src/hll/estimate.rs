@@ -14,7 +14,7 @@ pub(super) fn estimate(counts: &[u32; 256]) -> u64 {
     let registers = REGISTER_COUNT as f64;
     let mut sum = registers * tau((registers - f64::from(counts[RANK_BITS + 1])) / registers);
     for count in counts[1..=RANK_BITS].iter().rev() {
-        sum = (sum + f64::from(*count)) * 0.5;
+        sum = sum.midpoint(f64::from(*count));
     }
     sum += registers * sigma(f64::from(counts[0]) / registers);
     (ALPHA * registers * registers / sum).round() as u64

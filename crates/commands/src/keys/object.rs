@@ -229,7 +229,7 @@ fn packed_bytes(element: Str<'_>) -> usize {
         },
     };
     // The length follows the element, seven bits in each byte.
-    bytes + (usize::BITS - bytes.leading_zeros()).div_ceil(7) as usize
+    bytes + bytes.bit_width().div_ceil(7) as usize
 }
 
 fn set_encoding(call: &mut Call<'_>) -> Result<&'static str, Error> {

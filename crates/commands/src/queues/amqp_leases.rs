@@ -33,7 +33,7 @@ pub(super) fn leases(call: &mut Call<'_>) -> Result<Flow, Error> {
         count += 3;
         call.reply.bulk(&job.number.id(key));
         call.reply.integer(job.attempts() as i64);
-        call.reply.bulk(job.record.map(|record| &*record.worker).unwrap_or_default());
+        call.reply.bulk(job.record.map_or_default(|record| &*record.worker));
     }
     call.reply.array_since(start, count);
     Ok(Flow::Done)

@@ -280,7 +280,7 @@ fn work_on(call: &mut Call<'_>) -> Result<Flow, Error> {
         ));
     }
     let retry_ms = lease_ms.or(job.options.retry_ms).unwrap_or(queue.settings().retry_ms);
-    let (attempts, worker) = (job.attempts(), job.record.map(|record| record.worker.clone()).unwrap_or_default());
+    let (attempts, worker) = (job.attempts(), job.record.map_or_default(|record| record.worker.clone()));
     let JobState::Leased(before) = job.state else { unreachable!("it was looked at above") };
     // A lease that was longer from the beginning stays.
     let until = before.map(|before| before.max(TimeMs(now.0.saturating_add_unsigned(retry_ms))));

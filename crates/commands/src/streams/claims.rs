@@ -78,7 +78,7 @@ impl Taken {
         if let Some(progress) = progress {
             call.tx.stream_put_group(key, who.group, progress);
         }
-        call.tx.stream_see(key, who, now, Some(now).filter(|_| !self.held.is_empty()));
+        call.tx.stream_see(key, who, now, (!self.held.is_empty()).then_some(now));
         if self.is_new_consumer {
             call.notify(Event::Stream, CONSUMER_CREATED, key);
         }

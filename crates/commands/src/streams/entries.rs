@@ -191,7 +191,7 @@ impl<'a> TrimOptions<'a> {
         if self.trim.is_some() {
             return Err(Error::text("ERR syntax error, MAXLEN and MINID options at the same time are not compatible"));
         }
-        let mark = Some(call.arg(self.end + 1)).filter(|_| self.end + 2 < call.arg_count());
+        let mark = (self.end + 2 < call.arg_count()).then(|| call.arg(self.end + 1));
         let has_mark = matches!(mark, Some(b"=" | b"~"));
         self.end += 1 + usize::from(has_mark);
         self.trim = Some((parse(call.arg(self.end))?, mark == Some(b"~")));

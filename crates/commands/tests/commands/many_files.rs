@@ -42,7 +42,7 @@ fn page(reply: &[u8]) -> (Vec<BlobFileId>, Option<Vec<u8>>) {
     let reply = reply.strip_prefix(b"*2\r\n").expect("two elements");
     let (ids, used) = bulk(reply);
     let after = Some(&reply[used..]).filter(|after| *after != b"$-1\r\n").map(|after| bulk(after).0);
-    (ids.chunks_exact(16).map(|id| BlobFileId(id.try_into().expect("an id"))).collect(), after)
+    (ids.as_chunks::<16>().0.iter().copied().map(BlobFileId).collect(), after)
 }
 
 #[test]

@@ -12,7 +12,7 @@ pub fn publish(
     (bucket, name): (&[u8], &[u8]),
     json: impl FnOnce(&Call<'_>) -> String,
 ) {
-    let inboxes = call.host.bucket_listeners().map(|all| all.matching(event, bucket, name)).unwrap_or_default();
+    let inboxes = call.host.bucket_listeners().map_or_default(|all| all.matching(event, bucket, name));
     if !inboxes.is_empty() {
         let message = Arc::new(Message { bucket: String::from_utf8_lossy(bucket).into_owned(), json: json(call) });
         call.at_end(move |ending| {

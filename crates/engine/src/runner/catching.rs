@@ -85,7 +85,7 @@ impl Call<'_> {
     pub(crate) fn handle_write_alone(&mut self, resolved: Resolved, origin: Origin) -> Result<Flow, Error> {
         let changed_bytes = self.tx.changed_bytes();
         let start = self.is_in_plain_script().then(|| self.savepoint());
-        let writes = self.undo().map(|undo| undo.writes).unwrap_or_default();
+        let writes = self.undo().map_or_default(|undo| undo.writes);
         let mut outcome = self.check_and_handle(resolved, origin);
         if self.tx.changed_bytes() != changed_bytes {
             if start.is_some() && has_database_quotas() {

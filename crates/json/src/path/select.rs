@@ -152,7 +152,7 @@ impl<'a> Evaluation<'a> {
                 (1, Some(node)) => Cow::Borrowed(node.text()),
                 _ => Cow::default(),
             },
-            Operand::Length(inner) => length(&self.operand(inner, current)?).map(number).unwrap_or_default(),
+            Operand::Length(inner) => length(&self.operand(inner, current)?).map_or_default(number),
             Operand::Count(query) => number(self.query(query, current)?.0),
         };
         self.document.charge(text.len()).map(|()| text)

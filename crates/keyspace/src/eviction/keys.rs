@@ -129,8 +129,7 @@ impl Keyspace {
     /// As [`Keyspace::write_changes`].
     pub fn evict_all_keys(&self, eviction: &Eviction<'_>) -> io::Result<()> {
         for id in self.held_ids() {
-            let dbs: Vec<u8> =
-                self.try_lock(id).map(|partition| partition.evictable_dbs(0).collect()).unwrap_or_default();
+            let dbs: Vec<u8> = self.try_lock(id).map_or_default(|partition| partition.evictable_dbs(0).collect());
             // A large value gets its location in the first writeback, and so counts as changed once more.
             for db in dbs.into_iter().flat_map(|db| [db; 2]) {
                 if !self.evict_unchanged(id, db) {

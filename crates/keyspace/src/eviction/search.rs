@@ -106,7 +106,7 @@ impl Search<'_> {
     fn take_pool(&self) -> Pool {
         let mut pools = self.keyspace.victims.pools.lock();
         let index = pools.iter().rposition(|(rule, _)| *rule == self.rule);
-        index.map(|index| pools.remove(index).1).unwrap_or_default()
+        index.map_or_default(|index| pools.remove(index).1)
     }
 
     /// The key of a victim in its locked partition, if it is still a candidate and ranks no lower than in its sample.

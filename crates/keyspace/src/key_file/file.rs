@@ -376,7 +376,9 @@ impl KeyFile {
 
     /// Reads the whole file. Returns the ranks that its damaged parts may have had.
     pub(super) fn damaged_ranks(&self) -> Result<Vec<RangeInclusive<u64>>, FileError> {
-        let Some(groups) = intact(self.groups(ReadMode::Wait))? else { return Ok(vec![0..=u64::MAX]) };
+        let Some(groups) = intact(self.groups(ReadMode::Wait))? else {
+            return Ok(vec![RangeInclusive::new(0, u64::MAX)]);
+        };
         let mut damaged = Vec::new();
         for (index, group) in groups.iter().enumerate() {
             let first = if index == 0 { 0 } else { group.rank };

@@ -179,7 +179,7 @@ impl Partition {
     /// Calls `each` for every page that is in the journal, and with the position of its base if it has a delta.
     pub fn each_stored_page(&self, mut each: impl FnMut(Spilled, Option<Position>)) {
         for (db, key) in &self.paged_keys {
-            for (map, pages) in self.paged(*db, key).map(Value::maps).unwrap_or_default().into_iter().enumerate() {
+            for (map, pages) in self.paged(*db, key).map_or_default(Value::maps).into_iter().enumerate() {
                 pages.each_location(|at| {
                     let (page, (position, record_bytes)) =
                         (Some(PageId { map, at, generation: 0 }), pages.record_of(at));

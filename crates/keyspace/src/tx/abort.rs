@@ -163,7 +163,7 @@ impl<'a> Tx<'a> {
         for part in self.parts.changed_mut().filter(|part| part.guard.is_undoable()) {
             part.guard.end_undo();
         }
-        for (db, key) in self.rare.as_mut().map(|rare| std::mem::take(&mut rare.created)).unwrap_or_default() {
+        for (db, key) in self.rare.as_mut().map_or_default(|rare| std::mem::take(&mut rare.created)) {
             let part = self.part_of(&key);
             self.parts[part].guard.waiting.watching.see(db, &key);
         }

@@ -155,7 +155,7 @@ impl Tx<'_> {
     /// Lets the keys that were read under the locks leave memory again, unless they were changed. Every [`FoundKey`] becomes invalid.
     pub fn evict_loaded_keys(&mut self) {
         self.last = None;
-        for key in self.rare.as_mut().map(|rare| std::mem::take(&mut rare.loaded)).unwrap_or_default() {
+        for key in self.rare.as_mut().map_or_default(|rare| std::mem::take(&mut rare.loaded)) {
             if let Ok(part) = self.position_of(key.partition) {
                 self.parts[part].guard.evict_key(key.db, &key.key);
                 self.parts[part].single_put = None;

@@ -128,7 +128,7 @@ impl Tx<'_> {
         if self.rare.is_some() || ((wrote || self.flushes) && self.interests.wants_changes()) {
             self.call_listener(revealed, record);
         }
-        let ready = self.rare.take().map(|rare| rare.ready).unwrap_or_default();
+        let ready = self.rare.take().map_or_default(|rare| rare.ready);
         self.recycle_buffer();
         Committed { revealed, wrote, version, lookups: self.lookups, ready }
     }

@@ -68,7 +68,7 @@ impl Tx<'_> {
         let now = self.mark_changes(key);
         KeyChanges {
             effects: self.parts[self.part_of(key)].effects[mark.effect_bytes..].to_vec(),
-            notices: self.rare.as_mut().map(|rare| rare.notices.split_off(mark.notice_count)).unwrap_or_default(),
+            notices: self.rare.as_mut().map_or_default(|rare| rare.notices.split_off(mark.notice_count)),
             taken_count: now.taken_count - mark.taken_count,
             grown_bytes: now.grown_bytes - mark.grown_bytes,
         }
@@ -169,7 +169,7 @@ impl Tx<'_> {
     pub fn take_changes(&mut self) -> (Vec<u8>, Vec<Notice>) {
         self.release_savepoints();
         self.parts[0].attach_value();
-        (self.parts[0].take_changes(), self.rare.take().map(|rare| rare.notices).unwrap_or_default())
+        (self.parts[0].take_changes(), self.rare.take().map_or_default(|rare| rare.notices))
     }
 
     /// Applies an effect that [`read_keyed_effect`] has returned, in the selected database. The transaction must have a change

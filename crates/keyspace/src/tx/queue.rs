@@ -324,7 +324,7 @@ impl Tx<'_> {
         let is_leaving = |job: &Job<'_>| matches!(job.state, JobState::Leaving(_));
         let Some(job) = queue.job(number).filter(is_leaving) else { return Ok(()) };
         let (priority, shared_body, body) = (job.priority, job.options.shared_body, bodies.of(&job).to_vec());
-        let error = job.record.map(|record| record.error.to_vec()).unwrap_or_default();
+        let error = job.record.map_or_default(|record| record.error.to_vec());
         let target = queue.dead_to(&job).to_vec();
         let mut ttl_ms = 0;
         self.load_key(&target)?;

@@ -64,7 +64,7 @@ fn found(connection: &mut Connection, writer: usize) -> Model {
     for key in (0..40).map(|key| format!("w{writer}:h{key}")) {
         let reply = connection.line(&format!("HGETALL {key}"));
         let bulks: Vec<&str> = reply.lines().skip(2).step_by(2).collect();
-        found.extend(bulks.chunks_exact(2).map(|pair| (format!("{key}/{}", pair[0]), pair[1].to_owned())));
+        found.extend(bulks.as_chunks::<2>().0.iter().map(|pair| (format!("{key}/{}", pair[0]), pair[1].to_owned())));
     }
     found
 }

@@ -258,7 +258,7 @@ impl EntryReader {
         scan(journal, self.scanned..end, |_, record| {
             let Some(stated) = EntryRecord::of(record) else { return };
             self.pending.truncate(self.pending.partition_point(|earlier| earlier.entry.index < stated.entry.index));
-            self.pending.extend(Some(stated).filter(|_| self.last.position < stated.entry.index));
+            self.pending.extend((self.last.position < stated.entry.index).then_some(stated));
             self.commit = self.commit.max(stated.commit);
         })?;
         self.scanned = end;

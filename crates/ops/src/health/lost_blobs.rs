@@ -88,7 +88,7 @@ pub(super) async fn run(server: Weak<Server>) {
 impl Tracker {
     async fn round(&mut self, server: &Arc<Server>) -> Result<LostBlobs, CallError> {
         self.examine_files(server).await;
-        let unavailable = Placer::of(server).progress().map(|scan| scan.unavailable).unwrap_or_default();
+        let unavailable = Placer::of(server).progress().map_or_default(|scan| scan.unavailable);
         let mut wanted: BTreeSet<BlobFileId> = self.damaged.keys().chain(&unavailable).copied().collect();
         self.names.retain(|id, _| wanted.remove(id));
         let mut executor = Executor::maintenance(server, DbId(0));

@@ -120,8 +120,9 @@ impl<'c> Connection<'c> {
         }
         // HELLO needs no permission, unlike INFO.
         let hello = self.query(&[b"HELLO", b"2"])?;
-        let field =
-            |name: &[u8]| hello.elements().chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name))?[1].as_bytes();
+        let field = |name: &[u8]| {
+            hello.elements().as_chunks::<2>().0.iter().find(|pair| pair[0].as_bytes() == Some(name))?[1].as_bytes()
+        };
         let has_expiry_times = field(b"version").is_some_and(|version| !version.starts_with(b"6."));
         self.primary = Primary { is_cluster: field(b"mode") == Some(b"cluster"), has_expiry_times };
         Ok(())

@@ -201,8 +201,7 @@ impl ReplicaOf {
                     return Err(HAS_DATA.to_owned());
                 }
                 let kept = present.as_ref().filter(|_| position.is_some());
-                let (stale, has_skipped_index) =
-                    kept.map(|kept| (kept.stale, kept.has_skipped_index)).unwrap_or_default();
+                let (stale, has_skipped_index) = kept.map_or_default(|kept| (kept.stale, kept.has_skipped_index));
                 Some(Upstream {
                     host: host.to_owned(),
                     port,

@@ -203,7 +203,7 @@ impl World {
         let (peer_id, has_names) = (peer.id, peer.store.wanted_count().is_some());
         let found: Vec<_> = wanted.into_iter().filter(|id| peer.has_piece(*id)).collect();
         if serves && peer.driver.leader() == Some(id) {
-            for element in self.awake(place).map(|node| node.lacked_by(peer_id)).unwrap_or_default() {
+            for element in self.awake(place).map_or_default(|node| node.lacked_by(peer_id)) {
                 self.awake(other).expect("it is awake").receive_piece(piece_of(element));
                 // The answer may get lost.
                 if self.dice.chance(900) {
@@ -223,7 +223,7 @@ impl World {
         if node.driver.leader() == Some(peer_id) || serves {
             let leader = if serves { place } else { other };
             let leader = self.awake(leader).filter(|leader| leader.serves());
-            let nameless = leader.map(|leader| leader.nameless(unnamed)).unwrap_or_default();
+            let nameless = leader.map_or_default(|leader| leader.nameless(unnamed));
             self.awake(place).expect("it is awake").store.remove_unnamed(&nameless).expect("the disk removes them");
         }
         let is_ahead = self.awake(other).is_some_and(|peer| last <= peer.driver.applied());

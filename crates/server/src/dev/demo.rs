@@ -39,7 +39,7 @@ fn run_commands(server: &mut Connection) -> Result<(), Failure> {
             Err(Failure::Refused(_)) if line.starts_with("BLOB CREATE") => {}
             Ok(jobs) if line.starts_with("GETJOB") => {
                 let id = jobs.elements().first().and_then(|job| job.elements().get(1));
-                taken = id.map(Value::to_bytes).unwrap_or_default();
+                taken = id.map_or_default(Value::to_bytes);
             }
             reply => drop(reply?),
         }

@@ -218,7 +218,8 @@ async fn trace(cluster: &mut Cluster, node: usize, operation: &Operation) -> Opt
     let id = client.id().await;
     cluster.world.steps.trace(id, None);
     let outcome = operation.run(&mut client, &keys).await;
-    Some(cluster.world.steps.finish(id)).filter(|_| matches!(outcome, Outcome::Replied(_)))
+    let finished = cluster.world.steps.finish(id);
+    matches!(outcome, Outcome::Replied(_)).then_some(finished)
 }
 
 /// Waits until each request has ended, or takes no further step. If this returns early, the round only tests less.

@@ -84,8 +84,7 @@ fn describe_rule(rule: &[u8]) -> String {
     for word in rule.split_inclusive(u8::is_ascii_whitespace) {
         if !is_safe_rule(word.trim_ascii()) {
             let sign = word.first().filter(|sign| b"><#!".contains(sign)).map(|sign| char::from(*sign));
-            let start =
-                if safe_bytes == 0 { sign.map(String::from).unwrap_or_default() } else { shown(&rule[..safe_bytes]) };
+            let start = if safe_bytes == 0 { sign.map_or_default(String::from) } else { shown(&rule[..safe_bytes]) };
             return format!("{start}{REDACTED}");
         }
         safe_bytes += word.len();

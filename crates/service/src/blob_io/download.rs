@@ -147,7 +147,7 @@ impl BlobReader {
             return Ok(None);
         }
         if self.unsent.is_empty() {
-            self.blocks = std::mem::take(&mut self.lent).try_into_mut().map(Vec::from).unwrap_or_default();
+            self.blocks = std::mem::take(&mut self.lent).try_into_mut().map_or_default(Vec::from);
             throttled(self.read()).await.map_err(|error| self.failed(error))?;
         }
         self.lent = Bytes::from(std::mem::take(&mut self.blocks));

@@ -117,7 +117,7 @@ fn flag(is_set: bool) -> u8 {
 fn server(ctx: &InfoContext<'_>, out: &mut String) {
     let host = ctx.host;
     let uptime_seconds = host.statistics.uptime_seconds() as u64;
-    let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
+    let executable = std::env::current_exe().map_or_default(|path| path.display().to_string());
     let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some_and(|name| !name.is_empty());
     fields! { out,
         "redis_version": redis_version(host),
@@ -140,7 +140,7 @@ fn server(ctx: &InfoContext<'_>, out: &mut String) {
         "configured_hz": host.setting("hz").unwrap_or_default(),
         "lru_clock": (host.wall_us() / 1_000_000) & ((1 << keyspace::index::entry::ACCESS_BITS) - 1),
         "executable": executable,
-        "config_file": host.settings.file().map(|path| path.display().to_string()).unwrap_or_default(),
+        "config_file": host.settings.file().map_or_default(|path| path.display().to_string()),
         "io_threads_active": 0,
         "availability_zone": host.setting("availability-zone").unwrap_or_default(),
         "partitions": host.node.keyspace.partition_count(),
@@ -266,7 +266,7 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
     };
     let damage: Vec<_> = nodes.iter().map(|node| node.damage()).collect();
     let (archive, backup) = (ctx.host.archive_status(), ctx.host.process.scheduled_backups.lock().clone());
-    let recovery = ctx.host.try_hooks().map(|hooks| hooks.operations.recovery_times(ctx.host)).unwrap_or_default();
+    let recovery = ctx.host.try_hooks().map_or_default(|hooks| hooks.operations.recovery_times(ctx.host));
     fields! { out,
         "loading": flag(ctx.host.role() == Role::Loading),
         "async_loading": 0,
@@ -390,7 +390,7 @@ fn replication(ctx: &InfoContext<'_>, out: &mut String) {
     let (main, operations) = (ctx.host.main(), ctx.host.try_hooks().map(|hooks| &hooks.operations));
     let node_id = u128::from_be_bytes(main.node.manifest.node_id);
     let view = ctx.host.cluster().map(|view| view.for_client(ctx.is_secure));
-    let link = operations.map(|operations| operations.link_info(main)).unwrap_or_default();
+    let link = operations.map_or_default(|operations| operations.link_info(main));
     let site_role = main.process.site.role();
     match &view {
         // Proxies send writes to the server that says `role:master`.

@@ -75,7 +75,7 @@ pub(super) fn summary(report: &Blobs) -> String {
 /// `larder cluster moves`.
 pub(super) fn moves(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
     let (report, groups) = report(server, loaded)?;
-    let mut text = groups.as_ref().map(shards::progress).unwrap_or_default() + &redundancy(&report);
+    let mut text = groups.as_ref().map_or_default(shards::progress) + &redundancy(&report);
     if !report.moves.is_empty() {
         let _ =
             writeln!(text, "\n{:<10}{:>12}{:>12}{:>13}{:>14}", "to member", "files", "done", "copied", "seconds left");
@@ -113,7 +113,7 @@ pub(super) fn wait(server: &ConnectOptions, loaded: &Loaded, timeout: Option<Dur
         let since = settled_since.take().unwrap_or_else(Instant::now);
         let state = match current.and_then(|()| report(server, loaded)) {
             Ok((report, groups)) => {
-                let state = groups.as_ref().map(shards::state).unwrap_or_default() + &redundancy(&report);
+                let state = groups.as_ref().map_or_default(shards::state) + &redundancy(&report);
                 let is_balanced = report.state == "balanced" && report.replica_move.is_none();
                 if is_balanced && groups.as_ref().is_none_or(|groups| groups.is_settled) {
                     if groups.is_none() || SETTLED_TIME_MIN <= since.elapsed() {

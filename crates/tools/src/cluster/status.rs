@@ -61,8 +61,8 @@ impl<T: Decode> Decode for Vec<T> {
 
 /// Decodes a field of a map, which RESP2 sends as an array.
 fn field<T: Decode>(map: &Value, name: &str) -> T {
-    let pair = map.elements().chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
-    pair.map(|pair| T::decode(&pair[1])).unwrap_or_default()
+    let pair = map.elements().as_chunks::<2>().0.iter().find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
+    pair.map_or_default(|pair| T::decode(&pair[1]))
 }
 
 /// Defines structs, and the name of each field in a reply.

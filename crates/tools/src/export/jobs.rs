@@ -48,7 +48,7 @@ const OF_JOB: [Names; 7] = [
 
 /// A field of a map in RESP2.
 fn field<'j>(map: &'j Value, name: &str) -> &'j Value {
-    let found = map.elements().chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
+    let found = map.elements().as_chunks::<2>().0.iter().find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
     found.map_or(&Value::Null, |pair| &pair[1])
 }
 

@@ -39,7 +39,7 @@ impl Report {
 
     /// The summary of a file with `count` keys. `version` is that of an RDB file.
     pub fn summary(&self, file: &Path, count: u64, version: Option<u16>) -> String {
-        let readers = version.map(|version| format!(", for {}", readers_of(version))).unwrap_or_default();
+        let readers = version.map_or_default(|version| format!(", for {}", readers_of(version)));
         let hint = match version {
             Some(80..) => "; `--rdb-version 10` writes a file for Redis 7.0, `--rdb-version 12` for Redis 7.4 or later",
             Some(11..) => "; `--rdb-version 10` writes a file for Redis 7.0",

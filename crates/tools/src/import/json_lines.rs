@@ -34,7 +34,7 @@ impl Problem {
     }
 
     fn describe(self, line: u64) -> String {
-        let member = self.member.map(|name| format!(", in `{name}`")).unwrap_or_default();
+        let member = self.member.map_or_default(|name| format!(", in `{name}`"));
         format!("has {} in line {line}{member}; correct or remove that line", self.what)
     }
 }

@@ -110,7 +110,7 @@ impl Side {
             Some("failed") => Ok(Some(field(info, "replicaof_error").unwrap_or_default().to_owned())),
             // A follower knows the state of the leader's link only from the leader's findings.
             Some("on-leader") => {
-                let report = self.pipeline(&[&[b"HEALTH"]])?.front().map(to_json).unwrap_or_default();
+                let report = self.pipeline(&[&[b"HEALTH"]])?.front().map_or_default(to_json);
                 let mut findings = report["findings"].as_array().into_iter().flatten();
                 let failure = findings.find(|finding| finding["code"] == "replication-failed");
                 Ok(failure.map(|finding| finding["detail"].as_str().unwrap_or_default().to_owned()))

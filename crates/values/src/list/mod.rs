@@ -273,7 +273,7 @@ impl List {
 
     fn set_chunks(&mut self, mut chunks: VecDeque<Held>) {
         self.form = if chunks.len() <= 1 {
-            Form::One(chunks.pop_front().map(Held::into_plain).unwrap_or_default())
+            Form::One(chunks.pop_front().map_or_default(Held::into_plain))
         } else {
             Form::Many(Box::new(Many::of(chunks)))
         };

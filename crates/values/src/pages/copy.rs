@@ -67,7 +67,7 @@ impl PageRange {
             through,
             is_keyed: matches!(value.kind(), Kind::String | Kind::Hash | Kind::Set | Kind::SortedSet | Kind::Stream),
             low: slot.low.to_vec(),
-            high: pages.next(at).map(|next| pages.slot(next).low.to_vec()).unwrap_or_default(),
+            high: pages.next(at).map_or_default(|next| pages.slot(next).low.to_vec()),
             rank: pages.rank_of(at),
             count: slot.count as usize,
             data_bytes: slot.data_bytes as usize,

@@ -24,7 +24,7 @@ pub(super) struct Ints<'a> {
 }
 
 fn width_of(number: i64) -> usize {
-    let magnitude_bits = u64::BITS - (number ^ (number >> 63)).leading_zeros();
+    let magnitude_bits = (number ^ (number >> 63)).cast_unsigned().bit_width();
     (magnitude_bits as usize + 1).div_ceil(8)
 }
 

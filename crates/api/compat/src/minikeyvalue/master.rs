@@ -46,7 +46,7 @@ async fn md5_of(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<Option<Vec<u
     let Some(reply) = unless_absent(ctx.execute().await)? else { return Ok(None) };
     let head @ Value::Map(_) = Value::of_reply(&ctx.executor.replies()[reply]) else { return Ok(None) };
     let md5 = head.field("meta").and_then(|meta| meta.field(MD5_FIELD));
-    Ok(Some(md5.map(Value::to_bytes).unwrap_or_default()))
+    Ok(Some(md5.map_or_default(Value::to_bytes)))
 }
 
 /// GET and HEAD.

@@ -82,7 +82,7 @@ pub fn try_serve(ctx: &mut RequestContext<'_>) -> bool {
         return false;
     }
     let file = match request.path {
-        "/" => Some(&PAGE).filter(|_| request.header_text("accept").is_some_and(|types| types.contains("text/html"))),
+        "/" => request.header_text("accept").is_some_and(|types| types.contains("text/html")).then_some(&PAGE),
         path => FILES.iter().find(|file| file.path == path),
     };
     let Some(file) = file else { return false };

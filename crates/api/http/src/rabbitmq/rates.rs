@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 
 /// The statistics of a queue, or zeros without one.
 pub fn message_stats(queue: Option<&Queue>) -> Json {
-    let flow = queue.and_then(|queue| queue.flow.as_ref()).map(|watch| watch.read()).unwrap_or_default();
+    let flow = queue.and_then(|queue| queue.flow.as_ref()).map_or_default(|watch| watch.read());
     describe(&[
         ("publish", flow.jobs[JobEvent::Added as usize]),
         ("deliver_get", flow.jobs[JobEvent::Delivered as usize]),

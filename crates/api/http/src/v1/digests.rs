@@ -98,7 +98,7 @@ impl Digests {
 
     /// Compares the checksums of the bytes so far with the wanted ones.
     pub(super) fn finish(self) -> Result<(), BadRequest> {
-        let md5 = self.md5.map(Md5::finish).unwrap_or_default();
+        let md5 = self.md5.map_or_default(Md5::finish);
         let others: Vec<_> = self.others.into_iter().map(Context::finish).collect();
         let is_wrong = |wanted: &&Wanted| wanted.sum != wanted.other.map_or(&md5[..], |index| others[index].as_ref());
         match self.wanted.iter().find(is_wrong) {

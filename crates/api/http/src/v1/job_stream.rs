@@ -287,7 +287,7 @@ async fn held(executor: &mut Executor, socket: &mut Socket, stream: &JobStream) 
         let Value::Array(parts) = execute(executor, socket, &args).await? else { break };
         let [Value::Bulk(next), Value::Array(page)] = &parts[..] else { break };
         for job in page.iter().filter(|job| has(job, stream)) {
-            let text = |name: &str| Value::Bulk(job.field(name).map(Value::to_bytes).unwrap_or_default());
+            let text = |name: &str| Value::Bulk(job.field(name).map_or_default(Value::to_bytes));
             jobs.push(vec![text("queue"), text("id"), text("body")]);
         }
         cursor.clone_from(next);

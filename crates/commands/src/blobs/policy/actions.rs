@@ -438,7 +438,7 @@ impl<'a> Access<'a> {
     fn list(&mut self, action: Actions, prefix: &'a [u8], options: &[&'a [u8]]) {
         self.require(action);
         self.prefix = Some(prefix);
-        let delimiter = options.chunks_exact(2).rfind(|pair| pair[0].eq_ignore_ascii_case(b"DELIMITER"));
+        let delimiter = options.as_chunks::<2>().0.iter().rfind(|pair| pair[0].eq_ignore_ascii_case(b"DELIMITER"));
         self.delimiter = delimiter.map(|pair| pair[1]).filter(|delimiter| !delimiter.is_empty());
     }
 }

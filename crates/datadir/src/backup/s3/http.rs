@@ -223,7 +223,7 @@ impl HttpService for Client {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = HeaderValue::try_from(self.endpoint.header());
         request.headers_mut().insert(HOST, host.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?);
-        *request.uri_mut() = request.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
+        *request.uri_mut() = request.uri().path_and_query().cloned().map_or_default(Uri::from);
         // hyper leaves out a length of 0, for which some services answer 411.
         if [Method::PUT, Method::POST].contains(request.method()) {
             let bytes = request.body().content_length();

@@ -42,7 +42,7 @@ impl<'b> Upload<'b> {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(None),
             reserved => reserved.at(&bucket.url)?,
         }
-        let unchanged = previous.as_ref().map(|(name, list)| unchanged_files(bucket, name, list)).unwrap_or_default();
+        let unchanged = previous.as_ref().map_or_default(|(name, list)| unchanged_files(bucket, name, list));
         let stored = BTreeSet::new();
         Ok(Some(Upload {
             bucket,

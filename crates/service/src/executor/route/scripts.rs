@@ -103,7 +103,7 @@ pub(super) async fn call_with_scripts(
 /// The call, with the texts of these scripts.
 async fn with_texts(server: &Server, call: &Call, own: &[Vec<u8>], names: &[u8]) -> Box<Call> {
     let mut texts = Vec::new();
-    for name in names.chunks_exact(NAME_BYTES) {
+    for name in names.as_chunks::<NAME_BYTES>().0 {
         match own.iter().find(|text| is_named(text, name)) {
             Some(text) => texts.push(text.clone()),
             None if call.shard == 0 => texts.extend(text_of(server.host(), name).filter(|_| server.has_failover())),

@@ -80,8 +80,8 @@ impl Network for Recoverer<'_> {
         join_all(requests.into_iter().map(send)).await.concat()
     }
 
-    async fn pause(&mut self, _: u32) -> bool {
-        false
+    fn pause(&mut self, _: u32) -> impl Future<Output = bool> {
+        std::future::ready(false)
     }
 }
 

@@ -108,7 +108,7 @@ impl Replay {
             let page = self.call(LOG_DB, &[b"HSCAN", LOG_KEY, &cursor, b"COUNT", PAGE_RECORDS]).await?;
             let Value::Array(page) = &page else { return Ok(log_unreadable(&page)) };
             let [Value::Bulk(next), Value::Array(records)] = &page[..] else { return Err(End::Io) };
-            for pair in records.chunks_exact(2) {
+            for pair in records.as_chunks::<2>().0 {
                 let [Value::Bulk(record), Value::Bulk(stamp)] = pair else { return Err(End::Io) };
                 if !self.replay_one(record, stamp).await? {
                     replayed = Replayed::Partly;

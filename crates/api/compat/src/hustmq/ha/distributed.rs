@@ -233,8 +233,8 @@ async fn first_response(
     wanted: fn(&ClientResponse) -> bool,
 ) -> Option<(usize, ClientResponse)> {
     let (ends, mut waiting) = (Instant::now() + limit, JoinSet::new());
-    for index in 0..pairing.peers.len() {
-        let (peer, request) = (Arc::clone(&pairing.peers[index]), request.clone());
+    for (index, peer) in pairing.peers.iter().enumerate() {
+        let (peer, request) = (Arc::clone(peer), request.clone());
         waiting.spawn(async move {
             while Instant::now() < ends {
                 let left = ends - Instant::now();

@@ -67,7 +67,7 @@ pub fn begin(ctx: &Context<'_>, name: &str) -> Result<Change, &'static str> {
     let server = ctx.executor.server();
     let user = server.host().users().find(name.as_bytes()).map(|account| account.user());
     let mut change = Change::begin(name, user.as_ref().map(|user| text(&user.describe())).as_deref())?;
-    change.grants = server.has_amqp_permissions().then(|| user.map(|user| user.amqp().clone()).unwrap_or_default());
+    change.grants = server.has_amqp_permissions().then(|| user.map_or_default(|user| user.amqp().clone()));
     Ok(change)
 }
 
