@@ -105,6 +105,12 @@ def test_a_bucket_in_the_host_name_is_part_of_the_resource(node):
     assert_error(reply, "NoSuchKey", BucketName="box", Key="a b", Resource="/box/a b")
 
 
+def test_an_upload_that_is_too_large_is_told_the_limit(node):
+    size = str((5 << 30) + 1)
+    reply = send(node, "PUT", presign(node, "PUT", "/box/new"), headers={"Content-Length": size})
+    assert_error(reply, "EntityTooLarge", ProposedSize=size, MaxSizeAllowed=str(5 << 30))
+
+
 def test_a_bad_digest_has_both_digests(node):
     stated, actual = (base64.b64encode(hashlib.md5(body).digest()).decode() for body in (b"a", b"b"))
     reply = send_signed(node, "PUT", "/box/new", b"b", {"Content-MD5": stated})

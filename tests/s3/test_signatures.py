@@ -100,6 +100,30 @@ def test_signed_query_parameters_take_effect(server):
     assert send(server, "PUT", presign(server, "PUT", "/box/new?x-amz-server-side-encryption=AES256")).status == 501
 
 
+def test_a_signed_query_parameter_vouches_only_for_its_own_header(server):
+    path = "/box/new?X-Amz-Meta-Owner=ann"
+    for headers in ({}, {"Expires": "0"}):
+        url = presign(server, "PUT", path)
+        for added in [*ADDED, {"x-amz-meta-owner": "bob"}]:
+            assert send(server, "PUT", url, b"x", headers | added).status == 403
+            assert send_signed(server, "PUT", path, b"x", headers, added).status == 403
+        assert send(server, "PUT", url, b"x", headers).status == 200
+        assert send_signed(server, "PUT", path, b"x", headers).status == 200
+        assert server.client().head_object(Bucket="box", Key="new")["Metadata"] == {"owner": "ann"}
+
+
+def test_cloudfront_can_add_its_header(server):
+    added = {"x-amz-cf-id": "1"}
+    assert send(server, "GET", presign(server, "GET", "/box/secret"), headers=added).body == b"private"
+    assert send_signed(server, "GET", "/box/secret", unsigned=added).body == b"private"
+
+
+def test_x_id_does_not_choose_the_operation(server):
+    url = url_for(server, "s3", "get_object", Key="secret")
+    for added in ("x-id=GetObjectAcl", "x-id=GetObjectTagging", "x-id=Unknown", "x-id=a&x-id=b"):
+        assert send(server, "GET", f"{url}&{added}").body == b"private"
+
+
 def test_a_header_cannot_contradict_a_query_parameter(server):
     headers = {"x-amz-acl": "public-read"}
     assert (

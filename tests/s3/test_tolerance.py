@@ -112,6 +112,13 @@ def test_headers_that_are_not_ascii_or_not_dates_are_stored(server, box):
         assert send(server, "GET", url).headers.get_all("expires") == [expires]
 
 
+def test_a_large_upload_can_have_such_headers(server, box):
+    body, odd = bytes(3 << 20), {"Expires": "0"}
+    assert send_signed(server, "PUT", f"/{box}/b", body, odd).status == 200
+    assert send_chunked(server, f"/{box}/c", body, odd).status == 200
+    assert contents(server.client(), box) == {"a": b"hello", "b": body, "c": body}
+
+
 def test_such_headers_bypass_no_check(server, box):
     odd = {"Expires": "0"}
     assert send(server, "PUT", f"/{box}/a", b"x", odd).status == 403

@@ -10,8 +10,8 @@
 //!
 //! When the node stops, a connection ends after its current request. If that cannot arrive in time, it gets status 503.
 //!
-//! Limits: a request head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
-//! [`XML_BYTES_MAX`]. Request and response bodies have the same minimum transfer rate as in the HTTP API.
+//! Limits: a request head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; `s3s_config.rs` limits
+//! XML. Request and response bodies have the same minimum transfer rate as in the HTTP API.
 
 use crate::access::AccessKeys;
 use crate::address::{Address, Hosts};
@@ -34,7 +34,9 @@ use crate::startup::StartupBuckets;
 use crate::table::Table;
 use crate::unread::BodyGate;
 use crate::withheld::{self, SecondPass};
-use crate::{browsers, forms, minio_paths, root_key, signature_v2, signature_v4, unread, workarounds, xml_body};
+use crate::{
+    browsers, forms, minio_paths, root_key, s3s_config, signature_v2, signature_v4, unread, workarounds, xml_body,
+};
 use base::number::parse_u64;
 use clients::Client;
 use futures_util::FutureExt;
@@ -45,7 +47,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::config::StaticConfigProvider;
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpError, S3Error, S3Result, s3_error};
 use service::forwarding::{ForwardResult, forward};
@@ -55,7 +57,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -68,23 +70,8 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEAD_SECONDS_MAX: u64 = 60;
 /// Longest wait for a leader, on a connection that a follower serves.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Maximum size of an XML request body.
-const XML_BYTES_MAX: usize = 4 << 20;
 /// The headers with the length of an upload. One that is sent in chunks has only the second.
 const LENGTH_HEADERS: [&str; 2] = ["content-length", "x-amz-decoded-content-length"];
-
-/// Settings of `s3s`.
-static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| config(None));
-/// Settings of `s3s` for forms, whose signature is valid until their policy expires.
-static FORM_CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| config(Some(u32::MAX)));
-
-fn config(skew_seconds_max: Option<u32>) -> Arc<StaticConfigProvider> {
-    let mut config = S3Config::default();
-    config.xml_max_body_size = XML_BYTES_MAX;
-    config.post_object_max_file_size = OBJECT_BYTES_MAX;
-    config.presigned_url_max_skew_time_secs = skew_seconds_max.unwrap_or(config.presigned_url_max_skew_time_secs);
-    Arc::new(StaticConfigProvider::new(Arc::new(config)))
-}
 
 /// The client's socket: counts its bytes, and ends if the client is killed or reads too slowly.
 struct ClientStream {
@@ -291,7 +278,7 @@ async fn serve_requests(
 ) -> Option<Socket> {
     let (server, client, presence) = (Arc::clone(&api.server), Arc::clone(&api.client), Arc::clone(&api.presence));
     let needs_leadership = !is_local_check && !api.calls_leader;
-    let service = builder_of(&api, &CONFIG).build();
+    let service = builder_of(&api, &s3s_config::COMMON).build();
     let interim = Arc::clone(&stream.interim);
     let gate = Arc::clone(&stream.gate);
     if api.calls_leader {
@@ -487,28 +474,32 @@ async fn call(
         Ok(prepared) => prepared,
         Err(error) => return error_response(api.annotate_error(memory.take_refusal().unwrap_or(error))),
     };
+    let own_config = s3s_config::for_copied_headers(&query, Signing::noted_in(&parts.extensions));
+    let config = own_config.as_ref().unwrap_or(&s3s_config::COMMON);
     if let Some(route) = AdminRoute::of(api, &parts).await {
-        let mut builder = builder_of(api, &CONFIG);
+        let mut builder = builder_of(api, config);
         builder.set_route(route);
         service = builder.build();
     } else if listen::is_request(&parts.method, address, &query) {
         if api.server.must_forward() {
             return ask_to_reconnect();
         }
-        let mut builder = builder_of(api, &CONFIG);
+        let mut builder = builder_of(api, config);
         builder.set_route(Listen::new(api, &query));
         service = builder.build();
     } else if boundary.is_none() && withheld::is_needed(&parts.method, &parts.headers, &query) {
-        let mut first_pass = builder_of(api, &CONFIG);
+        let mut first_pass = builder_of(api, config);
         first_pass.set_route(SecondPass(service));
         service = first_pass.build();
+    } else if own_config.is_some() {
+        service = builder_of(api, config).build();
     }
     let body = if guard::is_chunked(&parts.headers) {
         let mut chunked = Chunked::new(body);
         chunked.memory = api.client.memory().reservation();
         Body::http_body(chunked)
     } else if let Some(boundary) = boundary {
-        service = builder_of(api, &FORM_CONFIG).build();
+        service = builder_of(api, &s3s_config::FORM).build();
         match forms::receive(&mut parts, body, &boundary, &address.bucket).await {
             Ok(body) => body,
             Err(error) => return error_response(api.annotate_error(error)),

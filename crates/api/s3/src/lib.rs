@@ -19,6 +19,7 @@
 //! | `guard.rs`, `xml_body.rs` | checks of request bodies that `s3s` omits |
 //! | `admission.rs`, `options.rs` | checks before each operation; the options that it refuses |
 //! | `browsers.rs` | refuses foreign web pages, and sandboxes stored content |
+//! | `s3s_config.rs` | the settings of `s3s` |
 //! | `workarounds.rs` | workarounds for small differences between `s3s` and S3 |
 //! | `signature_v2.rs`, `signature_v4.rs` | signatures that `s3s` refuses, or checks too little |
 //! | `withheld.rs` | header values that `s3s` refuses |
@@ -86,6 +87,7 @@ mod query;
 mod receive;
 mod remove;
 mod root_key;
+mod s3s_config;
 mod send;
 mod signature;
 mod signature_v2;

@@ -1,4 +1,4 @@
-//! What a signature must cover. `s3s` verifies the signature itself, but only over the headers that the client lists.
+//! What a signature must cover. `s3s` verifies the signature itself.
 //!
 //! - A version 4 signature must cover `Host` and every `x-amz-*` header. A version 2 signature always covers the latter.
 //! - A form signs only its fields, so it cannot have `x-amz-*` headers or query parameters.
@@ -31,7 +31,7 @@ pub const PARAMETERS: [&str; 9] = [
     "X-Amz-SignedHeaders",
 ];
 /// Headers that need not be listed as signed. The first two are part of a signature anyway, and `CloudFront` adds the third.
-const UNSIGNED_HEADERS: [&str; 3] = ["x-amz-content-sha256", "x-amz-date", "x-amz-cf-id"];
+pub const UNSIGNED_HEADERS: [&str; 3] = ["x-amz-content-sha256", "x-amz-date", "x-amz-cf-id"];
 
 /// Standard headers that SDKs move into the query of a presigned URL.
 const MOVED_HEADERS: [&str; 7] = [
