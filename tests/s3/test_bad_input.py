@@ -42,6 +42,11 @@ def test_a_malformed_encoded_word_is_refused(server, value):
     assert send(server, "PUT", f"/box/a?x-amz-meta-a={quote(value)}").status == 400
 
 
+def test_an_unsorted_list_of_signed_headers_can_have_any_text(server):
+    text = f"AWS4-HMAC-SHA256 Credential={KEY}/1/Ü/s3/, SignedHeaders=ü;host, Signature="
+    assert send(server, "GET", "/box/a", headers={"Authorization": text.encode().decode("latin-1")}).status == 400
+
+
 def test_an_upload_with_a_forged_time_is_listed(server):
     server.call("BLOB", "BEGIN", "box", "a", "META", "::begun", 2**63 - 1)
     [upload] = server.client().list_multipart_uploads(Bucket="box")["Uploads"]

@@ -226,6 +226,45 @@ def test_a_version_2_header_covers_the_time_and_the_options(server):
     assert put() == put(name="x-amz-date") == 200
 
 
+def signature_v2(text, secret=SECRET):
+    return base64.b64encode(hmac.digest(secret.encode(), text.encode(), "sha1")).decode()
+
+
+@pytest.mark.parametrize("name", ["Date", "x-amz-date"])
+@pytest.mark.parametrize("layout", ["%a, %d %b %Y %H:%M:%S GMT", "%a, %d %b %Y %H:%M:%S +0000", "%Y%m%dT%H%M%SZ"])
+def test_a_version_2_header_can_have_any_time_format(server, name, layout):
+    time = datetime.now(timezone(timedelta(0))).strftime(layout)
+    start = f"GET\n\n\n{time}\n" if name == "Date" else f"GET\n\n\n\n{name}:{time}\n"
+    virtual = url_of(server, "/secret", "box.localhost")
+    for url, signed in (("/box/secret", "/box/secret"), (virtual, "/box/secret"), ("/box?acl", "/box/?acl")):
+        for secret, status in ((SECRET, 200), ("wrong", 403)):
+            headers = {name: time, "Authorization": f"AWS {KEY}:{signature_v2(start + signed, secret)}"}
+            assert send(server, "GET", url, headers=headers).status == status
+
+
+def test_a_version_2_url_can_be_escaped_twice_or_last_until_9999(server):
+    def status(expires, escapes, secret=SECRET):
+        signature = signature_v2(f"GET\n\n\n{expires}\n/box/secret", secret)
+        for _ in range(escapes):
+            signature = quote(signature, safe="")
+        return send(server, "GET", f"/box/secret?AWSAccessKeyId={KEY}&Expires={expires}&Signature={signature}").status
+
+    for expires, escapes in ((2**32, 2), (253402300799, 1), (253402300799, 2)):
+        assert (status(expires, escapes), status(expires, escapes, "wrong")) == (200, 403)
+    assert status(1, 2) == 403
+
+
+@pytest.mark.parametrize("agent", ["other", "curl/8.0.0"])
+def test_signed_headers_can_be_listed_in_any_order(server, agent):
+    request = AWSRequest("GET", url_of(server, "/box/secret"), {"x-amz-content-sha256": "UNSIGNED-PAYLOAD"})
+    SigV4Auth(Credentials(KEY, SECRET), "s3", "us-east-1").add_auth(request)
+    names = ["host", "x-amz-content-sha256", "x-amz-date"]
+    unsorted = request.headers["Authorization"].replace(";".join(names), ";".join(reversed(names)))
+    assert unsorted != request.headers["Authorization"]
+    headers = dict(request.headers) | {"Authorization": unsorted, "User-Agent": agent}
+    assert send(server, "GET", "/box/secret", headers=headers).body == b"private"
+
+
 def test_curl_signs_requests(server, tmp_path):
     def curl(path, *options, secret=SECRET):
         signing = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{KEY}:{secret}"]

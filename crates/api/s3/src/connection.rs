@@ -455,6 +455,7 @@ async fn prepare(
     let claim = signature_v2::normalize(api, parts, &query, signing, address).await?;
     *api.claim.lock() = claim;
     signature_v4::normalize(api, parts, body, &query, signing).await?;
+    signature_v4::sort_signed_headers(parts, signing);
     Ok(query)
 }
 

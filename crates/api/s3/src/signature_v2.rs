@@ -1,9 +1,11 @@
-//! Checks of version 2 signatures that `s3s` 0.14 omits.
+//! Checks version 2 signatures, and replaces the valid ones that `s3s` refuses.
 //!
 //! - The time of a request is at most 15 minutes off. A presigned URL has no such time, and may expire at any date.
 //! - `Content-Type` and `Content-MD5` are signed. `s3s` leaves out a header that is repeated or not UTF-8.
 //! - A request for `/bucket` may be signed as `/bucket/`, as botocore does.
-//! - The signature is compared in constant time. `s3s` compares it again in variable time, but only sees a valid one.
+//! - The signature is compared in constant time. `s3s` compares it again, but only sees a valid one.
+//! - `s3s` reads `Date` only in GMT, `x-amz-date` only in the format of version 4, and `Expires` only up to 30 December 9999.
+//!   It also refuses a signature that a client has escaped twice. Such a request is verified here, and signed anew.
 //!
 //! As in S3, the signature covers neither the body nor query parameters other than [`SIGNED`].
 //!
@@ -18,9 +20,11 @@ use crate::api::Api;
 use crate::options;
 use crate::query::Query;
 use crate::signature::Signing;
-use hyper::header::AUTHORIZATION;
+use crate::withheld::is_date;
+use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Uri};
+use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use percent_encoding::percent_decode_str;
 use ring::hmac;
@@ -31,6 +35,8 @@ use std::sync::Arc;
 
 /// How far the signer's clock may be off.
 pub const SKEW_SECONDS_MAX: i64 = 15 * 60;
+/// The latest expiry of a presigned URL: the end of the year 9999.
+const EXPIRES_SECONDS_MAX: i64 = 253_402_300_799;
 /// The query parameters that are part of the string to sign, sorted.
 const SIGNED: &str = "accelerate acl analytics cors defaultObjectAcl delete inventory lifecycle location logging metrics \
                       notification object-lock partNumber policy replication requestPayment response-cache-control \
@@ -52,9 +58,19 @@ impl Claim {
 
     /// Takes the same time wherever the signature differs.
     fn is_valid(&self, secret: &SecretKey) -> bool {
-        let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.expose().as_bytes());
-        hmac::verify(&key, self.text.as_bytes(), &self.signature).is_ok()
+        hmac::verify(&key_of(secret), self.text.as_bytes(), &self.signature).is_ok()
     }
+
+    fn verify(&self, secret: &SecretKey) -> S3Result<()> {
+        if self.is_valid(secret) {
+            return Ok(());
+        }
+        Err(s3_error!(SignatureDoesNotMatch, "the version 2 signature is wrong: is the secret that of the access key?"))
+    }
+}
+
+fn key_of(secret: &SecretKey) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.expose().as_bytes())
 }
 
 /// The access keys for `s3s`. It gets a secret only if the request's [`Claim`] is valid, or if there is none.
@@ -67,12 +83,7 @@ impl S3Auth for VerifyingKeys {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
         let VerifyingKeys(keys @ AccessKeys(api)) = self;
         let secret = keys.get_secret_key(id).await?;
-        if api.claim.lock().as_ref().is_some_and(|claim| !claim.is_valid(&secret)) {
-            return Err(s3_error!(
-                SignatureDoesNotMatch,
-                "the version 2 signature is wrong: is the secret that of the access key?"
-            ));
-        }
+        api.claim.lock().as_ref().map_or(Ok(()), |claim| claim.verify(&secret))?;
         Ok(secret)
     }
 }
@@ -89,23 +100,47 @@ fn credential<'r>(parts: &'r Parts, query: &'r Query, signing: Signing) -> Optio
     parts.headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("AWS ")?.split_once(':')
 }
 
-/// Reads a time in seconds, in the format of HTTP with any time zone, or in that of version 4.
-fn seconds_of(time: &str) -> Option<i64> {
-    let parsed = DateTimeParser::new().relaxed_weekday(true).parse_timestamp(time).or_else(|_| time.parse());
-    parsed.ok().map(jiff::Timestamp::as_second)
+/// Reads a time in the format of HTTP with any time zone, or in that of version 4.
+fn time_of(text: &str) -> Option<Timestamp> {
+    DateTimeParser::new().relaxed_weekday(true).parse_timestamp(text).or_else(|_| text.parse()).ok()
 }
 
-fn check_time(parts: &Parts) -> S3Result<()> {
+/// Returns the time of the request.
+fn check_time(parts: &Parts) -> S3Result<Timestamp> {
     let now = clients::wall_us() / 1_000_000;
     // If there are both, only the first is signed.
-    let time = header(parts, "x-amz-date").or_else(|| header(parts, "date")).and_then(seconds_of);
-    match time.filter(|time| 0 <= *time) {
+    let time = header(parts, "x-amz-date").or_else(|| header(parts, "date")).and_then(time_of);
+    match time.filter(|time| 0 <= time.as_second()) {
         None => Err(s3_error!(AccessDenied, "a signed request needs a valid Date or x-amz-date header")),
-        Some(time) if SKEW_SECONDS_MAX < (now - time).abs() => {
+        Some(time) if SKEW_SECONDS_MAX < (now - time.as_second()).abs() => {
             Err(s3_error!(RequestTimeTooSkewed, "the time of the request is more than 15 minutes off"))
         }
-        Some(_) => Ok(()),
+        Some(time) => Ok(time),
     }
+}
+
+/// Adds an `x-amz-date` that `s3s` can read, if it cannot read the time of the request. Returns whether it did.
+fn restate_time(parts: &mut Parts, time: Timestamp) -> bool {
+    let text = time.strftime("%Y%m%dT%H%M%SZ").to_string();
+    let is_readable = match header(parts, "x-amz-date") {
+        Some(sent) => sent == text,
+        None => header(parts, "date").is_some_and(is_date),
+    };
+    if !is_readable {
+        parts.headers.insert("x-amz-date", HeaderValue::try_from(text).expect("it has letters and digits"));
+    }
+    !is_readable
+}
+
+/// The query of a presigned URL with an expiry that `s3s` can read. `None` if it can read the URL as it is.
+fn restated_query(query: &Query) -> Option<Query> {
+    let readable_max = Timestamp::MAX.as_second();
+    let expires = query.get("Expires")?.parse().ok().filter(|expires| *expires <= EXPIRES_SECONDS_MAX)?;
+    (readable_max < expires || query.get("Signature")?.contains('%')).then(|| {
+        let mut query = query.clone();
+        query.set("Expires", &readable_max.min(expires).to_string());
+        query
+    })
 }
 
 /// The error for a presigned URL with a parameter that its holder could have added.
@@ -157,7 +192,7 @@ fn text(parts: &Parts, query: &Query, signing: Signing, path: &str) -> String {
     lines.join("\n")
 }
 
-/// Checks a request with a version 2 signature, gives it the path that was signed, and returns its claim. Leaves all other
+/// Checks a request with a version 2 signature, puts it into a form that `s3s` accepts, and returns its claim. Leaves all other
 /// requests unchanged.
 pub async fn normalize(
     api: &Arc<Api>,
@@ -177,28 +212,48 @@ pub async fn normalize(
             return Err(s3_error!(InvalidArgument, "the header {name} is repeated, or is not UTF-8"));
         }
     }
-    if signing == Signing::HeaderV2 {
-        check_time(parts)?;
-    }
-    // `s3s` accepts a signature that a client has escaped twice.
+    let time = (signing == Signing::HeaderV2).then(|| check_time(parts)).transpose()?;
+    let key_id = key_id.to_owned();
+    // Some clients escape the signature of a URL twice.
     let signature = percent_decode_str(signature).decode_utf8_lossy();
     let claim_for = |path: &str| Claim::new(text(parts, query, signing, path), &signature);
-    let path = parts.uri.path();
-    if address.is_virtual {
-        return Ok(Some(claim_for(&format!("/{}{path}", address.bucket))));
+    let bucket = if address.is_virtual { format!("/{}", address.bucket) } else { String::new() };
+    let mut path = [&bucket, parts.uri.path()].concat();
+    let (mut claim, mut secret) = (claim_for(&path), None);
+    if !address.is_virtual && address.key.is_empty() && !path.ends_with('/') {
+        let with_slash = claim_for(&format!("{path}/"));
+        if with_slash.is_valid(secret.insert(secret_of(api, &key_id).await?)) {
+            claim = with_slash;
+            path.push('/');
+            let target = parts.uri.query().map_or_else(|| path.clone(), |query| format!("{path}?{query}"));
+            parts.uri = Uri::try_from(target).map_err(|_| s3_error!(InvalidURI))?;
+        }
     }
-    if !address.key.is_empty() || path.ends_with('/') {
-        return Ok(Some(claim_for(path)));
+    let restated = match time {
+        Some(time) => restate_time(parts, time).then(|| query.clone()),
+        None => restated_query(query),
+    };
+    let Some(mut query) = restated else { return Ok(Some(claim)) };
+    let secret = match secret {
+        Some(secret) => secret,
+        None => secret_of(api, &key_id).await?,
+    };
+    claim.verify(&secret)?;
+    let signature = hmac::sign(&key_of(&secret), text(parts, &query, signing, &path).as_bytes());
+    let signature = base::base64::encode(signature.as_ref());
+    if signing == Signing::UrlV2 {
+        query.set("Signature", &signature);
+        parts.uri = query.uri(&parts.uri)?;
+    } else {
+        let header = HeaderValue::try_from(format!("AWS {key_id}:{signature}"));
+        parts.headers.insert(AUTHORIZATION, header.expect("the access key comes from a header"));
     }
+    Ok(Some(claim))
+}
+
+async fn secret_of(api: &Arc<Api>, key_id: &str) -> S3Result<SecretKey> {
     let secret = AccessKeys(Arc::clone(api)).get_secret_key(key_id).await?;
     // Only `s3s` decides whether the request is that of the key's user.
     api.refresh_unsigned_requester();
-    let with_slash = format!("{path}/");
-    let claim = claim_for(&with_slash);
-    if !claim.is_valid(&secret) {
-        return Ok(Some(claim_for(path)));
-    }
-    let target = parts.uri.query().map_or_else(|| with_slash.clone(), |query| format!("{with_slash}?{query}"));
-    parts.uri = Uri::try_from(target).map_err(|_| s3_error!(InvalidURI))?;
-    Ok(Some(claim))
+    Ok(secret)
 }

@@ -1,8 +1,9 @@
-//! Accepts version 4 signatures that `s3s` 0.14 refuses. They are verified here, and replaced by one that it accepts.
+//! Accepts version 4 signatures that `s3s` refuses. They are verified here, and replaced by one that it accepts.
 //!
 //! - The region has other characters than those of AWS's regions, as `US`, the default of s3cmd. Signed chunks depend on the
 //!   client's signature, so such a request gets S3's error for a wrong region. SDKs repeat it with the region in the error.
 //! - curl before 8.3 signs the query as it sends it, unsorted.
+//! - The Authorization header lists the signed headers unsorted. Sorting the list is enough.
 //! - curl before 8.0 sends no `x-amz-content-sha256`. With `--data`, it signs the hash of the body, which is then received into
 //!   memory. With `--upload-file`, it signs the hash of no bytes; as in MinIO, the body of such a PUT is unsigned.
 //!
@@ -138,6 +139,20 @@ async fn buffer(body: &mut Body) -> S3Result<String> {
     }
     *body = Body::from(all);
     Ok(hex::encode(hash.finish().as_ref()))
+}
+
+/// Sorts the list of signed headers in the Authorization header. `s3s` takes them in the order of that list.
+pub fn sort_signed_headers(parts: &mut Parts, signing: Signing) {
+    let sent = parts.headers.get(AUTHORIZATION).filter(|_| signing == Signing::HeaderV4);
+    let Some(sent) = sent.and_then(|value| std::str::from_utf8(value.as_bytes()).ok()) else { return };
+    let Some(list) = signed_headers(sent).filter(|list| !list.split(';').is_sorted()) else { return };
+    let mut names: Vec<&str> = list.split(';').collect();
+    names.sort_unstable();
+    let place = sent.substr_range(list).expect("the list is part of the header");
+    let sorted = [&sent[..place.start], &names.join(";"), &sent[place.end..]].concat();
+    parts
+        .headers
+        .insert(AUTHORIZATION, HeaderValue::from_bytes(sorted.as_bytes()).expect("its parts come from a header"));
 }
 
 /// Replaces a signature that `s3s` might refuse. Leaves all other requests unchanged.
