@@ -6,7 +6,7 @@ import random
 import pytest
 
 from tests.harness import wait_until
-from tests.harness.s3_requests import send
+from tests.harness.s3_requests import contents, send
 from tests.harness.s3_server import S3Server
 
 END = b"\r\n--x--\r\n"
@@ -52,3 +52,40 @@ def test_a_file_outside_the_policy_or_without_an_end_is_not_stored(server, size)
         file,
         size > 10,
     )
+
+
+def post_parts(server, boundary, fields, filename="a", after=None):
+    parts = [(f'name="{name}"', value) for name, value in fields.items()]
+    parts.append((f'name="file"; filename="{filename}"', "form"))
+    parts += [(f'name="{name}"', value) for name, value in (after or {}).items()]
+    body = "".join(
+        f"--{boundary}\r\nContent-Disposition: form-data; {head}\r\n\r\n{value}\r\n" for head, value in parts
+    )
+    headers = {"Content-Type": f"multipart/form-data; boundary={boundary}"}
+    return send(server, "POST", "/box", f"{body}--{boundary}--\r\n".encode(), headers)
+
+
+@pytest.mark.parametrize("boundary", ["*****", "b" * 100])
+def test_any_boundary_is_accepted(server, boundary):
+    fields = server.client().generate_presigned_post("box", "a")["fields"]
+    assert post_parts(server, boundary, fields).status == 204
+    assert contents(server.client(), "box") == {"a": b"form"}
+
+
+def test_fields_after_the_file_do_not_count_as_its_size(server):
+    fields = server.client().generate_presigned_post("box", "a", Conditions=[["content-length-range", 4, 4]])["fields"]
+    assert post_parts(server, "x", fields, after={"submit": "Upload"}).status == 204
+    assert contents(server.client(), "box") == {"a": b"form"}
+
+
+def test_a_value_cannot_contain_another_field(server):
+    fields = server.client().generate_presigned_post("box", "a/${filename}")["fields"]
+    hidden = '\r\n--x \r\nContent-Disposition: form-data; name="key"\r\n\r\na/hidden'
+    assert post_parts(server, "x", fields | {"x-ignore-a": hidden, "x-ignore-b": "\r\n--xy"}).status == 204
+    assert contents(server.client(), "box") == {"a/a": b"form"}
+
+
+def test_the_name_of_the_file_is_put_into_the_key_once(server):
+    fields = server.client().generate_presigned_post("box", "a/${filename}")["fields"]
+    assert post_parts(server, "x", fields, "${filename}").status == 204
+    assert contents(server.client(), "box") == {"a/${filename}": b"form"}

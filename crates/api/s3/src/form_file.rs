@@ -1,18 +1,12 @@
 //! The file of a form, which streams past `s3s`.
 //!
-//! `s3s` would collect the file in memory, to compare its size with the form's policy. So it gets a stand-in of the least size that
-//! the policy allows, which takes no memory. The size of the real file is checked here, before the object is stored.
+//! `s3s` refuses fields after the file, and collects a file of unknown size in memory. So it is only told the least size that the
+//! policy allows. The size of the real file is checked here, before the object is stored.
 
 use crate::errors::WithDetail;
-use crate::receive::OBJECT_BYTES_MAX;
-use hyper::body::{Bytes, Frame};
-use s3s::{Body, S3Result, StdError, s3_error};
+use hyper::body::Bytes;
+use s3s::{S3Result, s3_error};
 use std::ops::RangeInclusive;
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
-/// The bytes of the stand-in that `s3s` gets at a time.
-const STEP_BYTES: usize = 256 << 10;
 
 /// Finds the end of the file in the rest of a form.
 #[derive(Clone)]
@@ -60,38 +54,6 @@ impl FileEnd {
         }
         Ok(part.into())
     }
-}
-
-/// The body for `s3s`: the fields, the stand-in, and the end of the form.
-struct StandIn {
-    fields: Option<Bytes>,
-    zeros: Bytes,
-    left_bytes: u64,
-    end: Option<Bytes>,
-}
-
-impl hyper::body::Body for StandIn {
-    type Data = Bytes;
-    type Error = StdError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
-        // Lets other tasks run while `s3s` reads a large stand-in.
-        std::task::ready!(tokio::task::coop::poll_proceed(ctx)).made_progress();
-        let next = self.fields.take().or_else(|| {
-            let step = self.left_bytes.min(self.zeros.len() as u64);
-            self.left_bytes -= step;
-            if step == 0 { self.end.take() } else { Some(self.zeros.slice(..step as usize)) }
-        });
-        Poll::Ready(next.map(|bytes| Ok(Frame::data(bytes))))
-    }
-}
-
-/// A form with these fields, and a file of `bytes` zeros.
-pub fn stand_in(fields: Vec<u8>, boundary: &str, bytes: u64) -> Body {
-    let left_bytes = bytes.min(OBJECT_BYTES_MAX);
-    let zeros = vec![0; left_bytes.min(STEP_BYTES as u64) as usize].into();
-    let end = Some(format!("\r\n--{boundary}--\r\n").into());
-    Body::http_body(StandIn { fields: Some(fields.into()), zeros, left_bytes, end })
 }
 
 #[cfg(test)]

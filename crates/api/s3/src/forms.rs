@@ -4,9 +4,10 @@
 //! body ─► its fields are read here, and written anew ─► s3s: signature, policy ─► `put`
 //! ```
 //!
-//! `s3s` 0.14 reads forms, but differs from S3. So this file
+//! `s3s` reads forms, but differs from S3. So this file
 //!
 //! - puts the name of the file where the key has `${filename}`,
+//! - accepts any boundary,
 //! - accepts a signed form until its policy expires,
 //! - answers 403 if the fields are not what the policy demands,
 //! - uses the fields `acl` and `tagging`, and writes the ETag with its quotes.
@@ -16,16 +17,18 @@
 //! Invariant: `s3s` sees exactly the fields that are used here. So the policy covers them.
 
 use crate::api::Api;
-use crate::form_file::{FileEnd, stand_in};
+use crate::form_file::FileEnd;
 use crate::properties::tags_text;
 use crate::receive::{OBJECT_BYTES_MAX, Reader, too_large};
 use crate::signature_v2::Claim;
 use crate::versions::VERSION_ID;
 use crate::{objects, options};
 use http_body_util::BodyExt;
+use hyper::HeaderMap;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use parking_lot::Mutex;
+use ring::digest;
 use s3s::dto::{ETag, ObjectCannedACL, PutObjectInput, PutObjectOutput, Tagging};
 use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize, Deserializer};
@@ -100,7 +103,7 @@ impl Form {
                 return Ok(Some((form, value_at)));
             }
             let Some(next) = end_of(&line, text, value_at) else { return Ok(None) };
-            // For `s3s`, this value would be empty, and other fields would follow it.
+            // For some parsers, this value would be empty, and other fields would follow it.
             if text[value_at..].starts_with(&line.as_bytes()[2..]) {
                 return Err(wrong());
             }
@@ -110,13 +113,31 @@ impl Form {
         }
     }
 
+    /// A boundary that `s3s` accepts. It is a hash of the fields, so none of them contains it.
+    fn boundary(&self) -> String {
+        let mut hash = digest::Context::new(&digest::SHA256);
+        self.0.iter().flat_map(|(name, value)| [name, value]).for_each(|text| hash.update(text.as_bytes()));
+        base::hex::encode(hash.finish().as_ref())
+    }
+
     /// Writes what comes before the bytes of the file.
     fn text(&self, boundary: &str) -> Vec<u8> {
-        let part = |name: &str, value| {
-            format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n{value}")
-        };
-        let fields: String = self.0.iter().map(|(name, value)| part(name, value) + "\r\n").collect();
-        (fields + &part("file", &String::new())).into_bytes()
+        let head = |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"");
+        let fields: String = self.0.iter().map(|(name, value)| head(name) + "\r\n\r\n" + value + "\r\n").collect();
+        // `s3s` puts the name of the file into the key again. This name leaves the key as it is.
+        (fields + &head("file") + "; filename=\"${filename}\"\r\n\r\n").into_bytes()
+    }
+
+    /// Returns the body for `s3s`, and sets the headers that describe it.
+    ///
+    /// The body has no file. `s3s` computes the size of the file from `Content-Length`, and leaves reading it to the operation.
+    fn stand_in(&self, headers: &mut HeaderMap, file_bytes: u64) -> Body {
+        let boundary = self.boundary();
+        let text = [self.text(&boundary), format!("\r\n--{boundary}--\r\n").into()].concat();
+        let content_type = HeaderValue::try_from(format!("multipart/form-data; boundary={boundary}"));
+        headers.insert(CONTENT_TYPE, content_type.expect("a hash has letters and digits"));
+        headers.insert(CONTENT_LENGTH, (text.len() as u64 + file_bytes.min(OBJECT_BYTES_MAX)).into());
+        Body::from(text)
     }
 
     /// Refuses fields that stand for unsupported headers. The others belong to the web page.
@@ -200,12 +221,9 @@ pub async fn receive(parts: &mut Parts, mut body: Body, boundary: &str, bucket: 
     };
     form.ensure_allowed(bucket)?;
     let sizes = form.sizes();
-    let for_s3s = stand_in(form.text(boundary), boundary, length.unwrap_or(u64::MAX).min(*sizes.start()));
+    let for_s3s = form.stand_in(&mut parts.headers, length.unwrap_or(u64::MAX).min(*sizes.start()));
     let file = Reader::of_form(body, FileEnd::new(boundary, sizes, text.split_off(file_at)));
     parts.extensions.insert(File(Arc::new(Mutex::new(Some(file)))));
-    // `s3s` must split the form at the same boundary.
-    let content_type = HeaderValue::try_from(format!("multipart/form-data; boundary=\"{boundary}\""));
-    parts.headers.insert(CONTENT_TYPE, content_type.map_err(|_| s3_error!(MalformedPOSTRequest))?);
     parts.extensions.insert(form);
     Ok(for_s3s)
 }
