@@ -189,6 +189,11 @@ def test_a_composite_checksum_needs_no_part_count(server, box, created):
     assert (done["ChecksumCRC32"], done["ChecksumType"]) == (f"{composite}-1", "COMPOSITE")
 
 
+def test_the_attributes_have_an_etag_without_quotes(server, box):
+    reply = send_signed(server, "GET", f"/{box}/a?attributes", headers={"x-amz-object-attributes": "ETag"})
+    assert f"<ETag>{hashlib.md5(b'hello').hexdigest()}</ETag>".encode() in reply.body
+
+
 def test_a_location_is_an_encoded_url(server, box):
     s3, key = server.client(), "dir/a b+ü?#&"
     location = url_of(server, f"/{box}/dir/a%20b%2B%C3%BC%3F%23%26")

@@ -6,8 +6,8 @@ use crate::checksums::PART_CHECKSUMS_BYTES_MAX;
 use crate::listing::owner_named;
 use crate::objects::timestamp;
 use crate::properties::{tagging, tags_text};
+use crate::purge;
 use crate::versions::Target;
-use crate::{purge, xml_body};
 use commands::blobs::config::ConfigKind;
 use s3s::dto::{
     AccessControlPolicy, Bucket, BucketCannedACL, CreateBucketInput, CreateBucketOutput, DeleteBucketInput,
@@ -112,8 +112,9 @@ fn of_owner(owner: Option<&String>) -> Owner {
 }
 
 pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
-    let tags = tags_text(&xml_body::bucket_tags(&request)?)?;
     let input = request.input;
+    let tags = input.create_bucket_configuration.and_then(|configuration| configuration.tags);
+    let tags = tags_text(&tags.unwrap_or_default())?;
     let acl = canned(input.acl.as_ref().map_or("private", BucketCannedACL::as_str))?;
     // Such a name is not a valid host name. A bucket that was created over another API keeps working.
     let is_invalid_host = input.bucket.contains(".-") || input.bucket.contains("-.");

@@ -509,7 +509,6 @@ async fn call(
         // The copy, the bytes that `s3s` collects, and what it parses from them.
         xml_body::record(&mut parts, body, address, &query, |body| memory.count(body, 3, user))
     };
-    let asks_for_attributes = parts.method == Method::GET && query.has("attributes");
     let form = parts.extensions.get::<Form>();
     if let Some(form) = form {
         *api.claim.lock() = form.claim();
@@ -524,9 +523,6 @@ async fn call(
         workarounds::form_location(&mut response, &location);
     }
     workarounds::add_last_elements(&mut response);
-    if asks_for_attributes {
-        workarounds::attributes(&mut response);
-    }
     Ok(response)
 }
 

@@ -14,7 +14,6 @@ use crate::properties::{Properties, checksum_of, properties};
 use crate::receive::{requested_algorithm, write_error};
 use crate::uploads::{Part, put_part};
 use crate::versions::{Target, Written};
-use hyper::HeaderMap;
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, ETagCondition, Timestamp,
     UploadPartCopyInput, UploadPartCopyOutput,
@@ -100,16 +99,6 @@ pub fn read_error(error: &ReadError) -> s3s::S3Error {
     s3_error!(InternalError, "the object cannot be copied; see the server's log")
 }
 
-/// A condition on the target of a copy. `s3s` does not parse these.
-fn condition(headers: &HeaderMap, name: &str) -> S3Result<Option<ETagCondition>> {
-    let mut values = headers.get_all(name).iter().filter(|value| !value.is_empty());
-    let Some(value) = values.next() else { return Ok(None) };
-    match ETagCondition::parse_http_header(value.as_bytes()) {
-        Ok(condition) if values.next().is_none() => Ok(Some(condition)),
-        _ => Err(s3_error!(InvalidArgument, "the header {name} must have one ETag, or *")),
-    }
-}
-
 /// Whether an object has a checksum of all its bytes with this algorithm.
 fn has_checksum(blob: &BlobInfo, algorithm: Algorithm) -> bool {
     checksum_of(blob).is_some_and(|sum| sum.algorithm == algorithm && !sum.is_composite)
@@ -149,8 +138,6 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
     let source = source_of(api, &input.copy_source).await?;
     let replaces = input.metadata_directive.as_ref().is_some_and(|directive| directive.as_str() == "REPLACE");
     let replaces_tags = input.tagging_directive.as_ref().is_some_and(|directive| directive.as_str() == "REPLACE");
-    let (if_match, if_none_match) =
-        (condition(&request.headers, "if-match")?, condition(&request.headers, "if-none-match")?);
     let algorithm = requested_algorithm(&request.headers);
     let changes = replaces
         || replaces_tags
@@ -173,11 +160,11 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
         }
         let properties = if replaces { stated } else { kept.for_copy(stated) };
         let mut options = ArgsBuilder::default();
-        put_conditions(&mut options, if_match.as_ref(), if_none_match.as_ref());
+        put_conditions(&mut options, input.if_match.as_ref(), input.if_none_match.as_ref());
         Properties { tagging, ..properties }.put(&mut options)?;
         let mut check = ArgsBuilder::blob("CHECK", &input.bucket, &input.key);
         match api.run(RequiredAccess::Write(&input.bucket), &check.append(&options).slices()).await {
-            Err(error) if if_match.is_some() => {
+            Err(error) if input.if_match.is_some() => {
                 return Err(api.precondition_error(&input.bucket, &input.key, error).await);
             }
             checked => checked?,

@@ -1,9 +1,8 @@
-//! Refuses requests that `s3s` 0.14 would misread, or on which it would panic.
+//! Refuses requests that `s3s` would misread, or for which it would need too much memory.
 //!
-//! - Metadata cannot have the malformed encoded word `=?=`.
 //! - An empty Content-MD5 is invalid.
 //! - A chunked body must be signed as one, in the Authorization header. Otherwise `s3s` would store the chunk sizes as data.
-//! - A chunk has at most 16 MiB, because `s3s` keeps a chunk in memory until it has checked it.
+//! - A chunk has at most 16 MiB, because `s3s` keeps a signed chunk in memory until it has checked it.
 
 use crate::signature::Signing;
 use hyper::HeaderMap;
@@ -21,21 +20,11 @@ pub fn is_chunked(headers: &HeaderMap) -> bool {
     headers.get("x-amz-content-sha256").is_some_and(|sum| sum.as_bytes().starts_with(b"STREAMING-"))
 }
 
-/// Whether `s3s` would panic when it decodes a value as RFC 2047 describes: the start and the end of a word overlap.
-fn has_overlapping_delimiters(value: &HeaderValue) -> bool {
-    let text = String::from_utf8_lossy(value.as_bytes());
-    text.trim().starts_with("=?") && text.trim().ends_with("?=") && text.split_whitespace().any(|word| word == "=?=")
-}
-
 /// Checks the headers that describe the body.
 pub fn check(headers: &HeaderMap, signing: Signing) -> S3Result<()> {
     let has_chunks = is_chunked(headers) || headers.contains_key("x-amz-decoded-content-length");
     if has_chunks && !(is_chunked(headers) && signing == Signing::HeaderV4) {
         return Err(s3_error!(InvalidRequest, "a body in chunks needs a signature for chunks"));
-    }
-    let mut metadata = headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-meta-"));
-    if let Some((name, _)) = metadata.find(|(_, value)| has_overlapping_delimiters(value)) {
-        return Err(s3_error!(InvalidArgument, "the header {name} has a malformed encoded word"));
     }
     if headers.get("content-md5").is_some_and(HeaderValue::is_empty) {
         return Err(s3_error!(InvalidDigest, "Content-MD5 is empty"));

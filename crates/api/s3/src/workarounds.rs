@@ -1,7 +1,6 @@
-//! Workarounds for small differences between `s3s` 0.14 and S3, applied to requests and responses.
+//! Workarounds for small differences between `s3s` and S3, applied to requests and responses.
 //!
 //! - A signed request may have its time in `Date` instead of `X-Amz-Date`.
-//! - GetObjectAttributes writes the ETag without quotes, unlike all other responses.
 //! - The location of a form's object is a URL.
 //! - A name that a response only repeats has no characters that XML forbids.
 //! - Versions and delete markers are listed in one order, and objects with their metadata.
@@ -12,7 +11,6 @@ use hyper::{Response, StatusCode};
 use s3s::Body;
 use s3s::dto::{Timestamp, TimestampFormat};
 
-const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 const TIME: &str = "x-amz-date";
 
 /// Converts a `Date` header to the format of signatures: `20261224T063400Z`.
@@ -35,20 +33,6 @@ pub fn request(parts: &mut Parts) {
         && let Some(time) = parts.headers.get(DATE).and_then(time_of)
     {
         parts.headers.insert(TIME, time);
-    }
-    // MinIO's admin client sends an empty body in chunks, and `s3s` needs its length.
-    if parts.headers.get("x-amz-content-sha256").is_some_and(|hash| hash == EMPTY_SHA256)
-        && parts.uri.path().starts_with("/minio/admin/")
-    {
-        parts.headers.entry(CONTENT_LENGTH).or_insert(HeaderValue::from_static("0"));
-    }
-}
-
-/// Removes the quotes around the ETag in a response to GetObjectAttributes.
-pub fn attributes(response: &mut Response<Body>) {
-    if let Some(xml) = response.body().bytes() {
-        let xml = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
-        *response.body_mut() = Body::from(xml);
     }
 }
 

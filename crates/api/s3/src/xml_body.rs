@@ -12,8 +12,6 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Response, StatusCode};
 use parking_lot::Mutex;
 use quick_xml::events::Event;
-use s3s::dto::Tag;
-use s3s::xml::Deserializer;
 use s3s::{Body, S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 use service::blob_io::upload::Checksummer;
 use std::sync::Arc;
@@ -75,22 +73,6 @@ pub fn check<T>(request: &S3Request<T>, query: &Query) -> S3Result<()> {
     sums.check(&wanted, None)?;
     // A policy is JSON.
     if query.has("policy") { Ok(()) } else { check_elements(&xml) }
-}
-
-/// The tags in the body of a CreateBucket request, which `s3s` skips.
-pub fn bucket_tags<T>(request: &S3Request<T>) -> S3Result<Vec<Tag>> {
-    let xml = request.extensions.get::<Recorded>().map(|recorded| recorded.0.lock().clone()).unwrap_or_default();
-    let mut tags = Vec::new();
-    if !xml.is_empty() {
-        let read = Deserializer::new(&xml).named_element("CreateBucketConfiguration", |children| {
-            children.for_each_element(|child, name| match name {
-                b"Tags" => child.list_content("Tag").map(|found| tags.extend(found)),
-                _ => child.text(|_| Ok(())),
-            })
-        });
-        read.map_err(|_| s3_error!(MalformedXML, "the tags cannot be read"))?;
-    }
-    Ok(tags)
 }
 
 fn wanted_of(headers: &HeaderMap, has_checksum: bool) -> ExpectedChecksums {
