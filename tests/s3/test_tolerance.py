@@ -112,6 +112,15 @@ def test_headers_that_are_not_ascii_or_not_dates_are_stored(server, box):
         assert send(server, "GET", url).headers.get_all("expires") == [expires]
 
 
+def test_expires_is_returned_as_a_valid_header(server, box):
+    date = "Wed, 01 Jan 2031 00:00:00 GMT"
+    assert send_signed(server, "PUT", f"/{box}/date", headers={"Expires": date.replace("Wed", "Mon")}).status == 200
+    server.call("BLOB", "PUT", box, "lines", "x", "META", ":expires", "a\nb")
+    for (key, expected), method in itertools.product((("date", [date]), ("lines", None)), ("GET", "HEAD")):
+        reply = send_signed(server, method, f"/{box}/{key}")
+        assert (reply.status, reply.headers.get_all("expires")) == (200, expected)
+
+
 def test_a_large_upload_can_have_such_headers(server, box):
     body, odd = bytes(3 << 20), {"Expires": "0"}
     assert send_signed(server, "PUT", f"/{box}/b", body, odd).status == 200

@@ -17,10 +17,10 @@ use crate::send;
 use crate::signature::Signing;
 use crate::snowball::{self, Snowball};
 use crate::versions::{Target, Written};
-use crate::withheld::{Withheld, is_date};
+use crate::withheld::Withheld;
 use config::redact::UserData;
 use hyper::HeaderMap;
-use hyper::header::{ETAG, EXPIRES, HeaderName, HeaderValue, IF_RANGE, LAST_MODIFIED};
+use hyper::header::{ETAG, HeaderName, HeaderValue, IF_RANGE, LAST_MODIFIED};
 use s3s::dto::{
     Checksum, ETag, ETagCondition, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,
     GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, Metadata, ObjectAttributes, ObjectPart,
@@ -340,7 +340,6 @@ macro_rules! describe {
         let media_type = String::from_utf8_lossy(&blob.media_type).into_owned();
         $output.content_type = Some(if media_type.is_empty() { "binary/octet-stream".to_owned() } else { media_type });
         $output.e_tag = Some(strong_etag(&blob.etag));
-        $output.expires = property("expires").filter(|date| is_date(date));
         $output.last_modified = Some(timestamp(blob.modified_ms));
         $output.metadata = Some(metadata_of(blob));
         $output.parts_count = $read_options.part_number.and(parts_count(blob));
@@ -365,11 +364,11 @@ fn metadata_of(blob: &BlobInfo) -> Metadata {
     metadata
 }
 
-/// The header `Expires` if its value is not a date, which the outputs of `s3s` cannot hold.
-fn literal_expires(blob: &BlobInfo, is_overridden: bool, withheld: Option<&Withheld>) -> HeaderMap {
-    let stored = || blob.property("expires").filter(|expires| !is_overridden && !is_date(expires));
-    let text = withheld.and_then(|withheld| withheld.response_expires.clone()).or_else(stored);
-    text.and_then(|text| HeaderValue::try_from(text).ok()).map(|value| (EXPIRES, value)).into_iter().collect()
+/// The header `Expires`, unless the request overrides it with a date. BLOB commands can store text that no header can carry.
+fn expires_of(blob: &BlobInfo, withheld: Option<&Withheld>) -> Option<String> {
+    let wanted = withheld.and_then(|withheld| withheld.response_expires.clone());
+    let stored = blob.property("expires").map(properties::normalized_expires);
+    wanted.into_iter().chain(stored).find(|text| HeaderValue::from_str(text).is_ok())
 }
 
 /// Whether a read asks for the object's tags, as MinIO allows.
@@ -419,9 +418,9 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     output.content_encoding = input.response_content_encoding.or(output.content_encoding);
     output.content_language = input.response_content_language.or(output.content_language);
     output.content_type = input.response_content_type.or(output.content_type);
-    let expires = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
-    output.expires = input.response_expires.as_ref().map(crate::properties::http_date).or(output.expires);
-    let mut response = S3Response::with_headers(output, expires);
+    let expires = input.response_expires.as_ref().map(properties::http_date);
+    output.expires = expires.or_else(|| expires_of(&blob, request.extensions.get()));
+    let mut response = S3Response::new(output);
     response.headers.extend(tags_header(&blob, wants_tags));
     if is_part {
         response.status = Some(hyper::StatusCode::PARTIAL_CONTENT);
@@ -459,9 +458,8 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
             continue;
         };
         api.report_read(target, "GET").await;
-        let mut headers = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
-        headers.extend(tags_header(&blob, wants_tags));
-        return Ok(S3Response::with_headers(output, headers));
+        output.expires = expires_of(&blob, request.extensions.get());
+        return Ok(S3Response::with_headers(output, tags_header(&blob, wants_tags).into_iter().collect()));
     }
     api.server.blob_io().note_missing(&missing);
     Err(s3_error!(InternalError, "the bytes of the object are missing; see the server's log"))

@@ -34,7 +34,7 @@ pub struct Properties {
 /// Reads [`Properties`] from the input and the extensions of any request that creates an object.
 macro_rules! properties {
     ($input:expr, $extensions:expr) => {{
-        let expires = $input.expires.clone();
+        let expires = $input.expires.clone().map($crate::properties::normalized_expires);
         let storage_class = $input.storage_class.as_ref().map(|class| class.as_str().to_owned());
         $crate::properties::Properties {
             content_type: $input.content_type.clone(),
@@ -72,6 +72,11 @@ pub fn http_date(time: &Timestamp) -> String {
     let mut text = Vec::new();
     time.format(TimestampFormat::HttpDate, &mut text).expect("a vector takes any text");
     String::from_utf8(text).expect("a date is text")
+}
+
+/// The value of `Expires`. A date is written anew, which corrects its weekday. Other text stays as it is.
+pub fn normalized_expires(text: String) -> String {
+    Timestamp::parse(TimestampFormat::HttpDate, &text).map_or(text, |time| http_date(&time))
 }
 
 impl Properties {

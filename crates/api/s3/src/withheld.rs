@@ -1,4 +1,4 @@
-//! Serves requests with headers that HTTP allows but `s3s` 0.14 cannot parse.
+//! Serves requests with headers that HTTP allows but `s3s` refuses.
 //!
 //! | header | effect |
 //! |---|---|
@@ -6,6 +6,8 @@
 //! | `Expires` or `response-expires` that is not a date, such as `0` | stored and returned as it is |
 //! | `If-Modified-Since` that is not a date, `Range` with several ranges | ignored, as RFC 9110 §13.1.3 and §14.2 allow |
 //! | `If-Unmodified-Since`, or a date condition of a copy, without a time, such as `Invalid Date` | ignored, as in MinIO |
+//!
+//! `s3s` would accept one `Expires` with any ASCII text, but neither other bytes nor a repeated header.
 //!
 //! The signature may cover these headers, and `s3s` has no hook between verifying and parsing. So it sees the request twice:
 //!
