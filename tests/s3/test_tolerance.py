@@ -241,6 +241,41 @@ def test_names_with_control_characters_can_be_listed_uploaded_and_deleted(server
     assert "g\x01" not in contents(s3, box)
 
 
+@pytest.mark.parametrize("headers", [{}, {"Expires": "0"}])
+def test_control_characters_do_not_prevent_a_response(server, box, headers):
+    def body(method, path, sent=b"", status=200):
+        reply = send_signed(server, method, f"/{box}{path}", sent, headers)
+        assert (reply.status, reply.headers["content-type"]) == (status, "application/xml"), path
+        return reply.body
+
+    s3, key = server.client(), "b\x01"
+    s3.put_object(Bucket=box, Key=key, Tagging="c=%01")
+    s3.create_multipart_upload(Bucket=box, Key=key)
+    for listing in ("", "list-type=2&", "versions&", "uploads&"):
+        assert b"<Key>b\x01</Key>" in body("GET", f"?{listing}prefix=b%01")
+    assert b"<Value>\x01</Value>" in body("GET", "/b%01?tagging")
+    s3.put_bucket_tagging(Bucket=box, Tagging={"TagSet": [{"Key": "c", "Value": "\x01"}]})
+    assert b"<Value>\x01</Value>" in body("GET", "?tagging")
+    delete = b"<Delete><Object><Key>a</Key><VersionId>\x01</VersionId></Object></Delete>"
+    assert b"<VersionId>\x01</VersionId>" in body("POST", "?delete", delete)
+    assert b"<Code>InvalidArgument</Code>" in body("GET", "?max-keys=%01", status=400)
+
+
+def test_a_form_can_have_a_key_with_a_control_character(server, box):
+    for status in ({"success_action_status": "201"}, {"success_action_status": "204"}):
+        fields = server.client().generate_presigned_post(box, "b\x01", status, [status])["fields"]
+        reply = send_form(server, f"/{box}", fields)
+        assert (str(reply.status), reply.headers["etag"]) == (*status.values(), f'"{hashlib.md5(b"form").hexdigest()}"')
+        assert reply.status == 204 or b"/b%01</Location>" in reply.body
+
+
+def test_the_tags_of_an_object_name_its_version(server, box):
+    s3 = server.client()
+    s3.put_bucket_versioning(Bucket=box, VersioningConfiguration={"Status": "Enabled"})
+    version = s3.put_object(Bucket=box, Key="b")["VersionId"]
+    assert s3.get_object_tagging(Bucket=box, Key="b")["VersionId"] == version
+
+
 def test_creating_an_own_bucket_again(server, box):
     s3 = server.client()
     s3.put_bucket_acl(Bucket=box, ACL="public-read")

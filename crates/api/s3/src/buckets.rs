@@ -7,8 +7,9 @@ use crate::listing::owner_named;
 use crate::objects::timestamp;
 use crate::properties::{tagging, tags_text};
 use crate::purge;
-use crate::versions::Target;
+use crate::versions::{Target, VERSION_ID};
 use commands::blobs::config::ConfigKind;
+use hyper::header::HeaderValue;
 use s3s::dto::{
     AccessControlPolicy, Bucket, BucketCannedACL, CreateBucketInput, CreateBucketOutput, DeleteBucketInput,
     DeleteBucketOutput, DeleteBucketTaggingInput, DeleteBucketTaggingOutput, DeleteObjectTaggingInput,
@@ -301,7 +302,9 @@ pub async fn object_tags(
     let GetObjectTaggingInput { bucket, key, version_id, .. } = request.input;
     let blob = api.open(api.target(&bucket, &key, version_id.as_deref()).await?).await?;
     let tag_set = tagging(blob.property("tags").as_deref()).tag_set;
-    Ok(S3Response::new(GetObjectTaggingOutput { tag_set, version_id: api.version_id(&bucket, &blob).await }))
+    let version = api.version_id(&bucket, &blob).await.and_then(|id| HeaderValue::try_from(id).ok());
+    let headers = version.map(|id| (VERSION_ID, id)).into_iter().collect();
+    Ok(S3Response::with_headers(GetObjectTaggingOutput { tag_set, version_id: None }, headers))
 }
 
 pub async fn put_object_tags(

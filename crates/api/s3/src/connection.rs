@@ -20,7 +20,7 @@ use crate::admission::Admission;
 use crate::api::{Api, bad_request};
 use crate::buffered::BodyMemory;
 use crate::cors::CorsRequest;
-use crate::errors::RequestSummary;
+use crate::errors::{RequestSummary, with_valid_message};
 use crate::forms::Form;
 use crate::guard::{self, Chunked};
 use crate::interim::Interim;
@@ -36,6 +36,7 @@ use crate::unread::BodyGate;
 use crate::withheld::{self, SecondPass};
 use crate::{
     browsers, forms, minio_paths, root_key, s3s_config, signature_v2, signature_v4, unread, workarounds, xml_body,
+    xml_response,
 };
 use base::number::parse_u64;
 use clients::Client;
@@ -350,7 +351,7 @@ fn builder_of(api: &Arc<Api>, config: &Arc<StaticConfigProvider>) -> S3ServiceBu
 }
 
 fn error_response(error: S3Error) -> Result<Response<Body>, HttpError> {
-    error.to_http_response().map_err(|error| HttpError::from_std_error(Box::new(error)))
+    with_valid_message(error).to_http_response().map_err(|error| HttpError::from_std_error(Box::new(error)))
 }
 
 /// The response to a request that this connection cannot serve, because another node leads.
@@ -515,7 +516,14 @@ async fn call(
     }
     let location = form.map(|form| api.object_url(&parts.headers, &address.bucket, form.field("key")));
     let recorded = parts.extensions.get::<xml_body::Recorded>().cloned();
-    let mut response = service.call(Request::from_parts(parts, body)).await?;
+    let upload = parts.extensions.get::<forms::Upload>().cloned();
+    let mut response = match xml_response::call(&service, Request::from_parts(parts, body)).await {
+        Ok(response) => response,
+        Err(error) => error_response(error)?,
+    };
+    if let Some(created) = upload.and_then(|upload| upload.response_instead_of(&response)) {
+        response = created;
+    }
     if let Some(refusal) = memory.take_refusal().or_else(|| recorded?.explain(&response)) {
         return error_response(api.annotate_error(refusal));
     }

@@ -14,7 +14,7 @@ use crate::api::Api;
 use crate::buckets::REGION;
 use crate::query::Query;
 use crate::signature_v2::SKEW_SECONDS_MAX;
-use crate::workarounds::echoed;
+use crate::workarounds::{echoed, is_forbidden_in_xml};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Response, Uri};
@@ -78,6 +78,14 @@ pub fn precondition_failed(header: &str) -> S3Error {
     S3Error::new(S3ErrorCode::PreconditionFailed).with("Condition", header)
 }
 
+/// Replaces the characters of a message that XML forbids. `s3s` would not write the error.
+pub fn with_valid_message(mut error: S3Error) -> S3Error {
+    if let Some(message) = error.message().filter(|message| message.contains(is_forbidden_in_xml)) {
+        error.set_message(echoed(message));
+    }
+    error
+}
+
 /// What an error repeats of its request, besides the address.
 pub struct RequestSummary {
     uri: Uri,
@@ -127,7 +135,7 @@ impl Api {
             );
         }
         *self.error_details.lock() = Details::of(&error);
-        error
+        with_valid_message(error)
     }
 
     /// Adds the missing elements to an S3 error. Leaves other responses as they are.

@@ -22,14 +22,15 @@ use crate::properties::tags_text;
 use crate::receive::{OBJECT_BYTES_MAX, Reader, too_large};
 use crate::signature_v2::Claim;
 use crate::versions::VERSION_ID;
-use crate::{objects, options};
+use crate::workarounds::is_forbidden_in_xml;
+use crate::{objects, options, xml_response};
 use http_body_util::BodyExt;
-use hyper::HeaderMap;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
+use hyper::{HeaderMap, Response, StatusCode};
 use parking_lot::Mutex;
 use ring::digest;
-use s3s::dto::{ETag, ObjectCannedACL, PutObjectInput, PutObjectOutput, Tagging};
+use s3s::dto::{ETag, ObjectCannedACL, PostResponse, PutObjectInput, PutObjectOutput, Tagging};
 use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize, Deserializer};
 use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
@@ -194,9 +195,30 @@ impl Form {
     }
 }
 
-/// The file of a form, as an extension of its request.
+/// The file of a form and the result of storing it, as an extension of its request.
 #[derive(Clone)]
-struct File(Arc<Mutex<Option<Reader>>>);
+pub struct Upload {
+    file: Arc<Mutex<Option<Reader>>>,
+    /// The response with status 201, if `s3s` cannot write it.
+    created: Arc<Mutex<Option<Response<Body>>>>,
+}
+
+impl Upload {
+    /// The response for a stored object, if `s3s` has failed because the key has a control character.
+    pub fn response_instead_of(&self, response: &Response<Body>) -> Option<Response<Body>> {
+        self.created.lock().take().filter(|_| response.status() == StatusCode::INTERNAL_SERVER_ERROR)
+    }
+}
+
+/// The response with status 201. `workarounds::form_location` adds the location.
+fn created(bucket: &str, key: &str, etag: &str, headers: &HeaderMap) -> S3Result<Response<Body>> {
+    let xml = xml_response::document_of(&PostResponse { location: "", bucket, key, etag })?;
+    let mut response = Response::new(Body::from(xml));
+    *response.status_mut() = StatusCode::CREATED;
+    response.headers_mut().clone_from(headers);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    Ok(response)
+}
 
 /// Receives the fields of a form, and returns its body for `s3s`.
 pub async fn receive(parts: &mut Parts, mut body: Body, boundary: &str, bucket: &str) -> S3Result<Body> {
@@ -223,7 +245,7 @@ pub async fn receive(parts: &mut Parts, mut body: Body, boundary: &str, bucket: 
     let sizes = form.sizes();
     let for_s3s = form.stand_in(&mut parts.headers, length.unwrap_or(u64::MAX).min(*sizes.start()));
     let file = Reader::of_form(body, FileEnd::new(boundary, sizes, text.split_off(file_at)));
-    parts.extensions.insert(File(Arc::new(Mutex::new(Some(file)))));
+    parts.extensions.insert(Upload { file: Arc::new(Mutex::new(Some(file))), created: Arc::default() });
     parts.extensions.insert(form);
     Ok(for_s3s)
 }
@@ -242,7 +264,9 @@ pub async fn put(api: &Api, mut request: S3Request<PutObjectInput>) -> S3Result<
         let tagging = tagging.map_err(|_| s3_error!(MalformedXML, "the tags cannot be read"))?;
         request.input.tagging = Some(tags_text(&tagging.tag_set)?);
     }
-    let file = request.extensions.remove().and_then(|File(file)| file.lock().take());
+    let upload: Upload = request.extensions.remove().expect("a form has an upload");
+    let file = upload.file.lock().take();
+    let bucket = request.input.bucket.clone();
     request.input.content_length = None;
     let mut response = objects::put(api, request, Some(file.expect("a form has a file"))).await?;
     let version = response.output.version_id.take().and_then(|id| HeaderValue::try_from(id).ok());
@@ -250,6 +274,9 @@ pub async fn put(api: &Api, mut request: S3Request<PutObjectInput>) -> S3Result<
     if let Some(etag) = response.output.e_tag.take() {
         let quoted = format!("\"{}\"", etag.value());
         response.headers.insert(ETAG, HeaderValue::try_from(&quoted).expect("an ETag is text"));
+        if form.field("key").contains(is_forbidden_in_xml) {
+            *upload.created.lock() = Some(created(&bucket, form.field("key"), &quoted, &response.headers)?);
+        }
         // `s3s` copies this value unchanged into the redirect URL or the XML response.
         response.output.e_tag = Some(ETag::Strong(quoted));
     }

@@ -23,6 +23,7 @@
 //! | `workarounds.rs` | workarounds for small differences between `s3s` and S3 |
 //! | `signature_v2.rs`, `signature_v4.rs` | signatures that `s3s` refuses, or checks too little |
 //! | `withheld.rs` | header values that `s3s` refuses |
+//! | `xml_response.rs` | responses that `s3s` refuses to write |
 //! | `api.rs` | runs commands, as the user whose access key has signed |
 //! | `errors.rs` | the elements of error responses |
 //! | `access.rs` | access keys and permissions |
@@ -104,6 +105,7 @@ mod versions;
 mod withheld;
 mod workarounds;
 mod xml_body;
+mod xml_response;
 
 use config::Port;
 use service::Server;

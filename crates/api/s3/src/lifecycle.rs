@@ -9,6 +9,7 @@ use crate::properties::http_date;
 use base::TimeMs;
 use commands::blobs::config::ConfigKind;
 use commands::blobs::lifecycle::{Candidate, Lifecycle};
+use hyper::header::HeaderValue;
 use percent_encoding::utf8_percent_encode;
 use s3s::dto::{
     AbortIncompleteMultipartUpload, DeleteBucketLifecycleInput, DeleteBucketLifecycleOutput, ExpirationStatus,
@@ -168,10 +169,11 @@ pub async fn get(
         return Err(s3_error!(NoSuchLifecycleConfiguration, "the bucket has no lifecycle rules"));
     };
     let rules = Some(elements(&document["Rules"]).iter().map(rule_of).collect());
-    Ok(S3Response::new(GetBucketLifecycleConfigurationOutput {
-        rules,
-        transition_default_minimum_object_size: Some(minimum_size(has_varying_size(api, &request.input.bucket).await?)),
-    }))
+    let size = minimum_size(has_varying_size(api, &request.input.bucket).await?);
+    let mut response = S3Response::new(GetBucketLifecycleConfigurationOutput { rules, ..Default::default() });
+    let size = HeaderValue::from_str(size.as_str()).expect("it is one of two names");
+    response.headers.insert(s3s::header::X_AMZ_TRANSITION_DEFAULT_MINIMUM_OBJECT_SIZE, size);
+    Ok(response)
 }
 
 pub async fn put(

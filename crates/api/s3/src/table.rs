@@ -1,13 +1,14 @@
 //! The handler of each S3 operation. Each also needs a row in `options.rs`. All other operations get status 501.
 //!
-//! After its handler, a row names the fields of the input that have keys or a prefix.
+//! After its handler, a row names the fields of the input that have keys or a prefix. It ends with `=> verbatim` if the XML of
+//! the output can have any stored text (`xml_response.rs`).
 
 use crate::api::Api;
 use crate::query::Query;
 use crate::slashes::Slashed;
 use crate::{
     buckets, copy, cors, forms, lifecycle, listing, locks, notifications, objects, policy, remove, unset, uploads,
-    versions, withheld, xml_body,
+    versions, withheld, xml_body, xml_response,
 };
 use config::SettingId;
 use s3s::{S3, S3Request, S3Response, S3Result, dto};
@@ -17,7 +18,7 @@ use std::sync::Arc;
 pub struct Table(pub Arc<Api>);
 
 macro_rules! table {
-    ($($name:ident: $input:ident -> $output:ident = $handler:path $(, $slashed:ident)*;)*) => {
+    ($($name:ident: $input:ident -> $output:ident = $handler:path $(, $slashed:ident)* $(=> $writer:ident)?;)*) => {
         #[async_trait::async_trait]
         impl S3 for Table {
             $(async fn $name(&self, mut request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
@@ -27,7 +28,7 @@ macro_rules! table {
                 })*
                 let result = async {
                     xml_body::check(&request, &Query::of(&request.uri)?)?;
-                    $handler(&self.0, request).await
+                    $handler(&self.0, request).await$(.and_then(xml_response::$writer))?
                 };
                 result.await.map_err(|error| self.0.annotate_error(error))
             })*
@@ -48,37 +49,37 @@ table! {
     delete_bucket_tagging: DeleteBucketTaggingInput -> DeleteBucketTaggingOutput = buckets::delete_tags;
     delete_object: DeleteObjectInput -> DeleteObjectOutput = remove::delete_object, key;
     delete_object_tagging: DeleteObjectTaggingInput -> DeleteObjectTaggingOutput = buckets::delete_object_tags, key;
-    delete_objects: DeleteObjectsInput -> DeleteObjectsOutput = remove::delete_objects, delete;
+    delete_objects: DeleteObjectsInput -> DeleteObjectsOutput = remove::delete_objects, delete => verbatim;
     get_bucket_accelerate_configuration: GetBucketAccelerateConfigurationInput -> GetBucketAccelerateConfigurationOutput = unset::acceleration;
-    get_bucket_acl: GetBucketAclInput -> GetBucketAclOutput = buckets::acl;
-    get_bucket_cors: GetBucketCorsInput -> GetBucketCorsOutput = cors::get;
+    get_bucket_acl: GetBucketAclInput -> GetBucketAclOutput = buckets::acl => verbatim;
+    get_bucket_cors: GetBucketCorsInput -> GetBucketCorsOutput = cors::get => verbatim;
     get_bucket_encryption: GetBucketEncryptionInput -> GetBucketEncryptionOutput = unset::encryption;
-    get_bucket_lifecycle_configuration: GetBucketLifecycleConfigurationInput -> GetBucketLifecycleConfigurationOutput = lifecycle::get;
+    get_bucket_lifecycle_configuration: GetBucketLifecycleConfigurationInput -> GetBucketLifecycleConfigurationOutput = lifecycle::get => verbatim;
     get_bucket_location: GetBucketLocationInput -> GetBucketLocationOutput = buckets::location;
     get_bucket_logging: GetBucketLoggingInput -> GetBucketLoggingOutput = unset::logging;
-    get_bucket_notification_configuration: GetBucketNotificationConfigurationInput -> GetBucketNotificationConfigurationOutput = notifications::get;
+    get_bucket_notification_configuration: GetBucketNotificationConfigurationInput -> GetBucketNotificationConfigurationOutput = notifications::get => verbatim;
     get_bucket_policy: GetBucketPolicyInput -> GetBucketPolicyOutput = policy::get;
     get_bucket_policy_status: GetBucketPolicyStatusInput -> GetBucketPolicyStatusOutput = policy::status;
     get_bucket_replication: GetBucketReplicationInput -> GetBucketReplicationOutput = unset::replication;
     get_bucket_request_payment: GetBucketRequestPaymentInput -> GetBucketRequestPaymentOutput = unset::payer;
-    get_bucket_tagging: GetBucketTaggingInput -> GetBucketTaggingOutput = buckets::tags;
+    get_bucket_tagging: GetBucketTaggingInput -> GetBucketTaggingOutput = buckets::tags => verbatim;
     get_bucket_versioning: GetBucketVersioningInput -> GetBucketVersioningOutput = versions::get;
     get_bucket_website: GetBucketWebsiteInput -> GetBucketWebsiteOutput = unset::website;
     get_object: GetObjectInput -> GetObjectOutput = objects::get, key;
-    get_object_acl: GetObjectAclInput -> GetObjectAclOutput = buckets::object_acl, key;
+    get_object_acl: GetObjectAclInput -> GetObjectAclOutput = buckets::object_acl, key => verbatim;
     get_object_attributes: GetObjectAttributesInput -> GetObjectAttributesOutput = objects::attributes, key;
     get_object_legal_hold: GetObjectLegalHoldInput -> GetObjectLegalHoldOutput = locks::hold, key;
     get_object_lock_configuration: GetObjectLockConfigurationInput -> GetObjectLockConfigurationOutput = locks::configuration;
     get_object_retention: GetObjectRetentionInput -> GetObjectRetentionOutput = locks::retention, key;
-    get_object_tagging: GetObjectTaggingInput -> GetObjectTaggingOutput = buckets::object_tags, key;
+    get_object_tagging: GetObjectTaggingInput -> GetObjectTaggingOutput = buckets::object_tags, key => verbatim;
     head_bucket: HeadBucketInput -> HeadBucketOutput = buckets::head;
     head_object: HeadObjectInput -> HeadObjectOutput = objects::head, key;
-    list_buckets: ListBucketsInput -> ListBucketsOutput = buckets::list;
-    list_multipart_uploads: ListMultipartUploadsInput -> ListMultipartUploadsOutput = uploads::list, prefix;
-    list_object_versions: ListObjectVersionsInput -> ListObjectVersionsOutput = versions::list, prefix;
-    list_objects: ListObjectsInput -> ListObjectsOutput = listing::list_objects, prefix;
-    list_objects_v2: ListObjectsV2Input -> ListObjectsV2Output = listing::list_objects_v2, prefix;
-    list_parts: ListPartsInput -> ListPartsOutput = uploads::list_parts, key;
+    list_buckets: ListBucketsInput -> ListBucketsOutput = buckets::list => verbatim;
+    list_multipart_uploads: ListMultipartUploadsInput -> ListMultipartUploadsOutput = uploads::list, prefix => verbatim;
+    list_object_versions: ListObjectVersionsInput -> ListObjectVersionsOutput = versions::list, prefix => verbatim;
+    list_objects: ListObjectsInput -> ListObjectsOutput = listing::list_objects, prefix => verbatim;
+    list_objects_v2: ListObjectsV2Input -> ListObjectsV2Output = listing::list_objects_v2, prefix => verbatim;
+    list_parts: ListPartsInput -> ListPartsOutput = uploads::list_parts, key => verbatim;
     put_bucket_acl: PutBucketAclInput -> PutBucketAclOutput = buckets::put_acl;
     put_bucket_cors: PutBucketCorsInput -> PutBucketCorsOutput = cors::put;
     put_bucket_lifecycle_configuration: PutBucketLifecycleConfigurationInput -> PutBucketLifecycleConfigurationOutput = lifecycle::put;

@@ -19,6 +19,7 @@
 
 use crate::query::Query;
 use crate::workarounds::add_last_elements;
+use crate::xml_response;
 use hyper::header::{
     AUTHORIZATION, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES,
     HeaderName, HeaderValue, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE, RANGE,
@@ -29,7 +30,7 @@ use s3s::auth::Credentials;
 use s3s::dto::{Range, Timestamp, TimestampFormat};
 use s3s::route::S3Route;
 use s3s::service::S3Service;
-use s3s::{Body, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
+use s3s::{Body, S3Request, S3Response, S3Result, TrailingHeaders};
 
 const RESPONSE_EXPIRES: &str = "response-expires";
 const COPY_SOURCE_DATES: [&str; 2] = ["x-amz-copy-source-if-modified-since", "x-amz-copy-source-if-unmodified-since"];
@@ -122,8 +123,7 @@ impl S3Route for SecondPass {
         }
         (second.method, second.uri, second.extensions) = (first.method, query.uri(&first.uri)?, first.extensions);
         second.extensions.insert(withheld);
-        let response = self.0.call(Request::from_parts(second, first.input)).await;
-        let mut response = response.map_err(|_| s3_error!(InternalError))?;
+        let mut response = xml_response::call(&self.0, Request::from_parts(second, first.input)).await?;
         add_last_elements(&mut response);
         let (head, body) = response.into_parts();
         let mut response = S3Response::with_status(body, head.status);
