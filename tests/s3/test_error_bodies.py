@@ -111,6 +111,13 @@ def test_an_upload_that_is_too_large_is_told_the_limit(node):
     assert_error(reply, "EntityTooLarge", ProposedSize=size, MaxSizeAllowed=str(5 << 30))
 
 
+def test_a_message_gives_a_hint(node):
+    url = presign(node, "GET", OBJECT)
+    assert b"is the secret that of the access key?" in send(node, "GET", url[:-8] + "0" * 8).body
+    assert b"3 to 63 lowercase letters" in send_signed(node, "PUT", "/B_").body
+    assert b"not well-formed, or does not match" in send_signed(node, "PUT", "/box?tagging", b"<a").body
+
+
 def test_a_bad_digest_has_both_digests(node):
     stated, actual = (base64.b64encode(hashlib.md5(body).digest()).decode() for body in (b"a", b"b"))
     reply = send_signed(node, "PUT", "/box/new", b"b", {"Content-MD5": stated})

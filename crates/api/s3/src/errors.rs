@@ -105,7 +105,18 @@ impl RequestSummary {
     }
 }
 
-/// The message for an error that has none.
+/// The message of an error, unless it is only the general one that `s3s` has for the code.
+pub fn stated_message(error: &S3Error) -> Option<&str> {
+    error.message().filter(|message| Some(*message) != error.code().default_message())
+}
+
+/// The XML element with the general message that `s3s` has for a code.
+fn default_element(code: &str) -> Option<String> {
+    let message = S3ErrorCode::from_bytes(code.as_bytes())?.default_message()?;
+    Some(format!("<Message>{}</Message>", quick_xml::escape::escape(message)))
+}
+
+/// The message for an error that states none.
 fn message_of(code: &str) -> Option<&'static str> {
     Some(match code {
         "AccessDenied" => "the user may not do this",
@@ -150,6 +161,8 @@ impl Api {
         let Some((code, _)) = start.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>")) else {
             return;
         };
+        let default = message_of(code).and_then(|_| default_element(code)).unwrap_or_default();
+        let start = start.strip_suffix(&default).unwrap_or(start);
         let mut xml = start.to_owned();
         if !start.contains("<Message>") {
             let message = message_of(code).or(status.canonical_reason()).unwrap_or(code);

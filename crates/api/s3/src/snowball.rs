@@ -175,7 +175,7 @@ impl<'r> Snowball<'r> {
             Err(error) if self.ignores_errors && is_refusal(&error) => Ok(T::default()),
             Err(mut error) => {
                 let path = String::from_utf8_lossy(&path[..path.len().min(1024)]);
-                let reason = error.message().unwrap_or(error.code().as_str());
+                let reason = crate::errors::stated_message(&error).unwrap_or(error.code().as_str());
                 error.set_message(format!("cannot store {path:?} of the archive: {reason}"));
                 Err(error)
             }
