@@ -70,6 +70,7 @@ def test_the_size_is_not_revealed_without_the_permission_to_read(node):
         ("GET", "/absent", {}, "NoSuchBucket", {"BucketName": "absent", "Key": None, "Resource": "/absent"}),
         ("DELETE", "/box", {}, "BucketNotEmpty", {"BucketName": "box"}),
         ("PUT", "/B_", {}, "InvalidBucketName", {"BucketName": "B_"}),
+        ("GET", "/B_?events=s3%3AObjectCreated%3A%2A", {}, "InvalidBucketName", {"BucketName": "B_"}),
         ("PUT", "/box/" + "k" * 1025, {}, "KeyTooLongError", {"Size": "1025", "MaxSizeAllowed": "1024"}),
         ("GET", "/box?policy", {}, "NoSuchBucketPolicy", {"BucketName": "box"}),
         ("GET", "/box?max-keys=x", {}, "InvalidArgument", {}),

@@ -189,6 +189,11 @@ impl Listen {
     }
 
     async fn respond(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+        // `s3s` does not check the path of a custom route.
+        let bucket = self.api.address.lock().bucket.clone();
+        if !bucket.is_empty() && !s3s::path::check_bucket_name(&bucket) {
+            return Err(s3_error!(InvalidBucketName));
+        }
         // Events name other clients and their addresses, so a public listing is not enough.
         let Some(credentials) = request.credentials else {
             return Err(s3_error!(AccessDenied, "listening to events needs a signed request"));
@@ -197,7 +202,7 @@ impl Listen {
             return Err(signature_v2::not_signed(EVENTS));
         }
         let (api, query, user) = (&self.api, Query::of(&request.uri)?, user_of(&self.api));
-        let (bucket, prefix) = (api.address.lock().bucket.clone(), query.get("prefix").unwrap_or_default());
+        let prefix = query.get("prefix").unwrap_or_default();
         let mut filter = Filter::new(&bucket, prefix, query.get("suffix").unwrap_or_default());
         if let Some(name) = query.all(EVENTS).find(|name| !filter.add(name)) {
             // Clients of MinIO match the first sentence.
