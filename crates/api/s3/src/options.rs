@@ -20,7 +20,7 @@ use crate::query::Query;
 use crate::signature::{self, Signing};
 use hyper::header::HeaderName;
 use hyper::{HeaderMap, Method};
-use s3s::{S3Error, S3Result, s3_error};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 /// The query parameters that select an operation on an object, in S3 or MinIO. Buckets have some of them, too.
 const SUBRESOURCES: &str = "acl annotation attributes encryption lambdaArn legal-hold part partNumber renameObject restore \
@@ -191,7 +191,15 @@ pub fn check_header(operation: &str, name: &str, value: &str) -> S3Result<()> {
 
 /// Refuses an element of an XML body.
 pub fn check_element(root: &str, name: &str) -> S3Result<()> {
-    if lists(elements(root), name) { Ok(()) } else { Err(unsupported(root, "element", name)) }
+    if lists(elements(root), name) {
+        return Ok(());
+    }
+    let mut error = unsupported(root, "element", name);
+    // `s3s` reads the checksums of more algorithms in a part. They get the code of all other unknown elements of a part.
+    if root.ends_with("MultipartUpload") && name.starts_with("Checksum") {
+        error.set_code(S3ErrorCode::MalformedXML);
+    }
+    Err(error)
 }
 
 /// Refuses a request with a header or a query parameter that its operation can neither honor nor ignore.
