@@ -112,6 +112,24 @@ def test_headers_that_are_not_ascii_or_not_dates_are_stored(server, box):
         assert send(server, "GET", url).headers.get_all("expires") == [expires]
 
 
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
+def test_every_stored_header_and_override_can_be_utf_8(server, box, method):
+    names = ["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"]
+    stored = dict.fromkeys([*names, "x-amz-website-redirect-location"], "é") | {"acl": "public-read"}
+    fields = server.client().generate_presigned_post(box, "b", stored, [{name: stored[name]} for name in stored])
+    assert send_form(server, f"/{box}", fields["fields"]).status == 204
+    del stored["acl"]
+    for wanted in (None, "ü", "u"):
+        overrides = dict.fromkeys(names, wanted) if wanted else {}
+        query = "&".join(f"response-{name}={quote(value)}" for name, value in overrides.items())
+        headers = send(server, method, presign(server, method, f"/{box}/b?{query}")).headers
+        found = {name: [as_sent(value) for value in headers.get_all(name, [])] for name in stored}
+        assert found == {name: [value] for name, value in (stored | overrides).items()}
+    assert send(server, method, f"/{box}/b?response-content-disposition=%C3%BC").status == 400, "it is not signed"
+    url = presign(server, "GET", f"/{box}/b?response-content-disposition=%C3%BC%0A")
+    assert send(server, "GET", url).status == 400
+
+
 def test_expires_is_returned_as_a_valid_header(server, box):
     date = "Wed, 01 Jan 2031 00:00:00 GMT"
     assert send_signed(server, "PUT", f"/{box}/date", headers={"Expires": date.replace("Wed", "Mon")}).status == 200

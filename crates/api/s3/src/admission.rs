@@ -8,9 +8,10 @@ use crate::query::Query;
 use crate::signature::Signing;
 use crate::versions::{ensure_no_version, takes_version};
 use crate::withheld::Withheld;
-use crate::{options, signature_v2};
+use crate::{options, signature_v2, utf8_headers};
 use s3s::access::{S3Access, S3AccessContext};
-use s3s::{S3Result, s3_error};
+use s3s::dto::GetObjectInput;
+use s3s::{S3Request, S3Result, s3_error};
 use std::sync::Arc;
 
 const EXPECTED_OWNER: &str = "x-amz-expected-bucket-owner";
@@ -69,5 +70,10 @@ impl Admission {
 impl S3Access for Admission {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         self.admit(request).await.map_err(|error| self.0.annotate_error(error))
+    }
+
+    async fn get_object(&self, request: &mut S3Request<GetObjectInput>) -> S3Result<()> {
+        utf8_headers::hide_overrides(request);
+        Ok(())
     }
 }

@@ -176,7 +176,7 @@ impl CorsRequest {
         let is_any = rule.allowed_origins.iter().any(|origin| origin == "*");
         let mut headers = HeaderMap::new();
         let mut put = |name, value: String| {
-            if let Ok(value) = HeaderValue::try_from(value) {
+            if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
                 headers.insert(name, value);
             }
         };

@@ -23,7 +23,7 @@
 //! | `workarounds.rs` | workarounds for small differences between `s3s` and S3 |
 //! | `signature_v2.rs`, `signature_v4.rs` | signatures that `s3s` refuses, or checks too little |
 //! | `withheld.rs` | header values that `s3s` refuses |
-//! | `xml_response.rs` | responses that `s3s` refuses to write |
+//! | `xml_response.rs`, `utf8_headers.rs` | responses that `s3s` refuses to write |
 //! | `api.rs` | runs commands, as the user whose access key has signed |
 //! | `errors.rs` | the elements of error responses |
 //! | `access.rs` | access keys and permissions |
@@ -101,6 +101,7 @@ mod test_keys;
 mod unread;
 mod unset;
 mod uploads;
+mod utf8_headers;
 mod versions;
 mod withheld;
 mod workarounds;

@@ -16,6 +16,7 @@ use crate::receive::{IncomingBody, Reader, Received, Stored, algorithm_of_traile
 use crate::send;
 use crate::signature::Signing;
 use crate::snowball::{self, Snowball};
+use crate::utf8_headers;
 use crate::versions::{Target, Written};
 use crate::withheld::Withheld;
 use config::redact::UserData;
@@ -254,7 +255,7 @@ fn not_modified(blob: &BlobInfo) -> S3Error {
     for (name, value) in
         [(ETAG, blob.etag.clone()), (LAST_MODIFIED, properties::http_date(&timestamp(blob.modified_ms)))]
     {
-        headers.insert(name, HeaderValue::try_from(value).expect("ETags and dates are text"));
+        headers.insert(name, utf8_headers::value_of(&value).expect("ETags and dates are text"));
     }
     error.set_headers(headers);
     error
@@ -357,6 +358,29 @@ macro_rules! describe {
     }};
 }
 
+/// Applies the `response-*` parameters of a GET or HEAD to its output. Returns the headers that `s3s` cannot write.
+macro_rules! apply_overrides {
+    ($output:expr, $input:expr, $blob:expr, $extensions:expr) => {{
+        let expires = $input.response_expires.as_ref().map(properties::http_date);
+        $output.expires = expires.or_else(|| expires_of(&$blob, $extensions.get()));
+        let mut headers = HeaderMap::new();
+        for (name, field, wanted) in [
+            ("cache-control", &mut $output.cache_control, $input.response_cache_control),
+            ("content-disposition", &mut $output.content_disposition, $input.response_content_disposition),
+            ("content-encoding", &mut $output.content_encoding, $input.response_content_encoding),
+            ("content-language", &mut $output.content_language, $input.response_content_language),
+            ("content-type", &mut $output.content_type, $input.response_content_type),
+            ("expires", &mut $output.expires, None),
+            ("x-amz-website-redirect-location", &mut $output.website_redirect_location, None),
+        ] {
+            *field = wanted.or(field.take());
+            utf8_headers::take(&mut headers, name, field, String::as_str);
+        }
+        utf8_headers::take(&mut headers, "x-amz-storage-class", &mut $output.storage_class, StorageClass::as_str);
+        headers
+    }};
+}
+
 /// The metadata that headers can carry. BLOB commands can store any bytes as a name.
 fn metadata_of(blob: &BlobInfo) -> Metadata {
     let mut metadata = Properties::of(blob).metadata.unwrap_or_default();
@@ -368,7 +392,7 @@ fn metadata_of(blob: &BlobInfo) -> Metadata {
 fn expires_of(blob: &BlobInfo, withheld: Option<&Withheld>) -> Option<String> {
     let wanted = withheld.and_then(|withheld| withheld.response_expires.clone());
     let stored = blob.property("expires").map(properties::normalized_expires);
-    wanted.into_iter().chain(stored).find(|text| HeaderValue::from_str(text).is_ok())
+    wanted.into_iter().chain(stored).find(|text| utf8_headers::value_of(text).is_some())
 }
 
 /// Whether a read asks for the object's tags, as MinIO allows.
@@ -388,7 +412,7 @@ async fn asks_for_tags(api: &Api, operation: &str, headers: &HeaderMap, target: 
 /// The header `x-amz-tagging`, if it is wanted and the object has tags.
 fn tags_header(blob: &BlobInfo, is_wanted: bool) -> Option<(HeaderName, HeaderValue)> {
     let tags = blob.property("tags").filter(|_| is_wanted)?;
-    Some((HeaderName::from_static("x-amz-tagging"), HeaderValue::try_from(tags).ok()?))
+    Some((HeaderName::from_static("x-amz-tagging"), utf8_headers::value_of(&tags)?))
 }
 
 fn ensure_may_override(overrides: bool, is_signed: bool) -> S3Result<()> {
@@ -412,15 +436,8 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     output.expiration = api.expiration(&input.bucket, &input.key, &blob).await;
     output.version_id = api.version_id(&input.bucket, &blob).await;
     api.report_read(target, "HEAD").await;
-    // `s3s` applies these overrides only to GET.
-    output.cache_control = input.response_cache_control.or(output.cache_control);
-    output.content_disposition = input.response_content_disposition.or(output.content_disposition);
-    output.content_encoding = input.response_content_encoding.or(output.content_encoding);
-    output.content_language = input.response_content_language.or(output.content_language);
-    output.content_type = input.response_content_type.or(output.content_type);
-    let expires = input.response_expires.as_ref().map(properties::http_date);
-    output.expires = expires.or_else(|| expires_of(&blob, request.extensions.get()));
-    let mut response = S3Response::new(output);
+    let headers = apply_overrides!(output, input, blob, request.extensions);
+    let mut response = S3Response::with_headers(output, headers);
     response.headers.extend(tags_header(&blob, wants_tags));
     if is_part {
         response.status = Some(hyper::StatusCode::PARTIAL_CONTENT);
@@ -432,7 +449,8 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     Ok(response)
 }
 
-pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
+pub async fn get(api: &Api, mut request: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
+    utf8_headers::restore_overrides(&mut request);
     let input = request.input;
     let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
     ensure_may_override(overrides, request.credentials.is_some())?;
@@ -458,8 +476,9 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
             continue;
         };
         api.report_read(target, "GET").await;
-        output.expires = expires_of(&blob, request.extensions.get());
-        return Ok(S3Response::with_headers(output, tags_header(&blob, wants_tags).into_iter().collect()));
+        let mut headers = apply_overrides!(output, input, blob, request.extensions);
+        headers.extend(tags_header(&blob, wants_tags));
+        return Ok(S3Response::with_headers(output, headers));
     }
     api.server.blob_io().note_missing(&missing);
     Err(s3_error!(InternalError, "the bytes of the object are missing; see the server's log"))
