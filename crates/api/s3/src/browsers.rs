@@ -18,7 +18,7 @@ impl Api {
         if !self.server.settings.is_development() || self.address.lock().is_own_host {
             return Ok(());
         }
-        let host = headers.get("host").map(|host| String::from_utf8_lossy(host.as_bytes())).unwrap_or_default();
+        let host = headers.get("host").map_or_default(|host| String::from_utf8_lossy(host.as_bytes()));
         if is_public(&host) {
             return Err(s3_error!(AccessDenied, "`larder dev` does not go by the name {host}; s3-domain may list it"));
         }

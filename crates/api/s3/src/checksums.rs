@@ -55,8 +55,8 @@ impl Algorithm {
         matches!(self, Algorithm::Crc32 | Algorithm::Crc32c | Algorithm::Crc64Nvme)
     }
 
-    fn hasher(self) -> ChecksumHasher {
-        let mut hasher = ChecksumHasher::default();
+    fn hasher(self) -> Box<ChecksumHasher> {
+        let mut hasher = Box::<ChecksumHasher>::default();
         match self {
             Algorithm::Crc32 => hasher.crc32 = Some(Crc32::new()),
             Algorithm::Crc32c => hasher.crc32c = Some(Crc32c::new()),
@@ -123,7 +123,7 @@ impl StoredChecksum {
 /// Computes the checksums of a body while it is received.
 pub struct BodyHasher {
     md5: Md5,
-    chosen: Option<(Algorithm, ChecksumHasher)>,
+    chosen: Option<(Algorithm, Box<ChecksumHasher>)>,
 }
 
 impl Checksummer for BodyHasher {

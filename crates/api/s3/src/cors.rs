@@ -121,7 +121,7 @@ impl CorsRequest {
     pub fn of(method: &hyper::Method, headers: &HeaderMap) -> Option<CorsRequest> {
         let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let is_preflight = method == hyper::Method::OPTIONS;
-        let wanted = text(ACCESS_CONTROL_REQUEST_METHOD).or(Some(method.as_str()).filter(|_| !is_preflight));
+        let wanted = text(ACCESS_CONTROL_REQUEST_METHOD).or((!is_preflight).then_some(method.as_str()));
         let names = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default().split(',');
         Some(CorsRequest {
             origin: text(ORIGIN)?.to_owned(),

@@ -545,11 +545,11 @@ pub async fn attributes(
     let class = blob.property("storage-class").unwrap_or_else(|| "STANDARD".to_owned());
     Ok(S3Response::new(GetObjectAttributesOutput {
         checksum,
-        e_tag: Some(strong_etag(&blob.etag)).filter(|_| wants(ObjectAttributes::ETAG)),
+        e_tag: wants(ObjectAttributes::ETAG).then(|| strong_etag(&blob.etag)),
         last_modified: Some(timestamp(blob.modified_ms)),
         object_parts: parts,
-        object_size: Some(blob.bytes as i64).filter(|_| wants(ObjectAttributes::OBJECT_SIZE)),
-        storage_class: Some(StorageClass::from(class)).filter(|_| wants(ObjectAttributes::STORAGE_CLASS)),
+        object_size: wants(ObjectAttributes::OBJECT_SIZE).then_some(blob.bytes as i64),
+        storage_class: wants(ObjectAttributes::STORAGE_CLASS).then(|| StorageClass::from(class)),
         version_id: api.version_id(&input.bucket, &blob).await,
         ..GetObjectAttributesOutput::default()
     }))

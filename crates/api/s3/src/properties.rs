@@ -196,7 +196,7 @@ pub fn tags_text(tags: &[Tag]) -> S3Result<String> {
 
 /// The tags of an object or a bucket, for a response.
 pub fn tagging(text: Option<&str>) -> Tagging {
-    Tagging { tag_set: text.map(tags_of).unwrap_or_default() }
+    Tagging { tag_set: text.map_or_default(tags_of) }
 }
 
 #[cfg(test)]

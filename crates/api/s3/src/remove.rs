@@ -172,6 +172,6 @@ async fn delete_each(api: &Api, input: DeleteObjectsInput) -> S3Result<S3Respons
             }),
         }
     }
-    let deleted = Some(deleted).filter(|_| !delete.quiet.unwrap_or_default());
+    let deleted = (!delete.quiet.unwrap_or_default()).then_some(deleted);
     Ok(S3Response::new(DeleteObjectsOutput { deleted, errors: Some(errors), request_charged: None }))
 }

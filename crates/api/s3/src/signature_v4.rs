@@ -210,7 +210,9 @@ pub async fn normalize(
         return Ok(());
     }
     let header = format!("{ALGORITHM} Credential={credential}, SignedHeaders={}, Signature={signature}", new.headers);
-    parts.headers.insert(AUTHORIZATION, HeaderValue::try_from(header).expect("its parts come from a header"));
+    parts
+        .headers
+        .insert(AUTHORIZATION, HeaderValue::try_from(header.into_bytes()).expect("its parts come from a header"));
     if !has_payload {
         parts.headers.insert(PAYLOAD, HeaderValue::from_static(UNSIGNED));
     }
