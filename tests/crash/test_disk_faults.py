@@ -691,8 +691,9 @@ def test_a_deleted_journal_stops_the_server(start_server, sync):
     assert server.call("SET", "key", "kept") == b"OK"
     shutil.rmtree(server.dir / "journal")
     if sync == "always":
-        with pytest.raises(ConnectionError):
-            server.call("SET", "key", "lost")
+        # The error is sent only if the process has not exited yet.
+        with contextlib.suppress(ConnectionError):
+            assert "MISCONF the journal cannot be written" in str(server.call("SET", "key", "lost"))
     assert server.wait() == 8
     assert "journal/00000001.seg: the file was deleted" in server.log()
 
