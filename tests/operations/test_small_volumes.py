@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from tests.harness import Refused, Server, StartServer
+from tests.harness import Refused, Server, StartServer, wait_until
 from tests.harness.disk import Disk
 from tests.harness.files import sizes
 
@@ -26,7 +26,8 @@ def test_segments_begin_small_and_grow(server: Server):
     assert set(segment_sizes(server)) == {1 << 20}
     with server.connect() as client:
         assert set(client.pipeline([("SET", number, os.urandom(100_000)) for number in range(100)])) == {b"OK"}
-    assert 8 << 20 <= max(segment_sizes(server)) <= 16 << 20
+    wait_until(lambda: 8 << 20 <= max(segment_sizes(server)), "the next segment is allocated")
+    assert max(segment_sizes(server)) <= 16 << 20
 
 
 @pytest.mark.long
