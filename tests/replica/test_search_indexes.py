@@ -1,5 +1,8 @@
 """A replica copies the definitions of its primary's search indexes, and continues without those that it cannot copy."""
 
+import itertools
+import random
+
 import pytest
 
 from tests.harness import Refused, encode, wait_until
@@ -22,10 +25,10 @@ def reply(value):
     return value if isinstance(value, bytes) else f"+{value}\r\n".encode()
 
 
-def info(name, kind="TEXT"):
+def info(name, kind="TEXT", fields=("a",)):
     """Returns a reply to FT.INFO."""
     definition = ["key_type", "HASH", "prefixes", ["doc:"], "default_score", "1"]
-    attributes = [["identifier", "a", "attribute", "a", "type", kind, "SORTABLE"]]
+    attributes = [["identifier", field, "attribute", field, "type", kind, "SORTABLE"] for field in fields]
     return ["index_name", name, "index_options", [], "index_definition", definition, "attributes", attributes]
 
 
@@ -112,6 +115,8 @@ def test_a_flush_removes_only_the_definitions_before_it(replica, primary):
     ],
 )
 def test_an_unsupported_definition_is_skipped(replica, primary, command, reason):
+    primary.indexes[0, "i"] = info("i", fields="ab")
+    primary.indexes[0, "i"][-1][-1] += ["PHONETIC", "dm:en"]
     Link(replica, primary).apply(f"FT.CREATE i SCHEMA a TEXT; MULTI; HSET doc:2 a x; {command}; HSET doc:3 a x; EXEC")
     assert reason in replica.log()
     replica.restart()
@@ -123,8 +128,10 @@ def test_an_alias_does_not_stay_behind_when_it_moves_to_a_skipped_index(replica,
     link = Link(replica, primary)
     link.apply("FT.CREATE i SCHEMA a TEXT; FT.ALIASADD alias i; FT.CREATE j SCHEMA a GEOSHAPE")
     assert found(replica, "alias") == [b"doc:1"]
+    primary.indexes[0, "i"] = info("i")
     link.apply("FT.ALIASUPDATE alias j; FT._DROPINDEXIFX j")
     assert isinstance(found(replica, "alias"), Refused)
+    assert found(replica, "i") == [b"doc:1"]
 
 
 def test_swapdb_moves_only_the_definitions_before_it(replica, primary):
@@ -177,6 +184,106 @@ def test_a_full_sync_says_when_it_cannot_get_the_aliases(replica, primary, error
     assert found(replica, "i") == [b"doc:1", b"doc:2"]
     assert reason in replica.log()
     assert (FINDING in findings(replica)) == has_finding
+
+
+def test_an_index_may_be_replaced_by_an_alias_during_a_full_sync(replica, primary):
+    primary.indexes[0, "new"], primary.aliases["new"] = info("new"), ["old"]
+    Link(replica, primary, "ft_index0").apply("FT._DROPINDEXIFX old _FORCEKEEPDOCS; FT._ALIASADDIFNX old new")
+    assert (replica.call("FT._LIST"), found(replica, "old")) == ([b"new"], [b"doc:1"])
+    assert FINDING not in findings(replica)
+
+
+def fields_of(server, index):
+    """Returns the name and the fields of an index, or None if there is none."""
+    flat = server.call("FT.INFO", index)
+    if isinstance(flat, Refused):
+        return None
+    described = dict(zip(flat[::2], flat[1::2], strict=True))
+    return described[b"index_name"].decode(), sorted(field[3].decode() for field in described[b"attributes"])
+
+
+def test_changes_through_an_alias_that_the_primary_cannot_list_are_copied(replica, primary):
+    primary.indexes[0, "i"], primary.aliases["i"] = info("i"), b"-ERR unknown command 'FT.ALIASLIST'\r\n"
+    link = Link(replica, primary, "ft_index0")
+    primary.indexes[0, "i"] = info("i", fields="ab")
+    link.apply("FT.ALTER alias SCHEMA ADD b TEXT")
+    assert fields_of(replica, "i") == ("i", ["a", "b"])
+    primary.indexes = {}
+    link.apply("FT.DROPINDEX alias")
+    assert replica.call("FT._LIST") == []
+    assert FINDING not in findings(replica)
+
+
+def test_a_change_through_an_alias_is_reported_if_the_primary_hides_its_indexes(replica, primary):
+    primary.list_error = NOPERM
+    Link(replica, primary).apply("FT.CREATE i SCHEMA a TEXT; FT.ALIASADD alias i; FT.DROPINDEX alias")
+    wait_for_finding(replica, FINDING)
+
+
+NAMES = "wxyz"
+
+
+def random_history():
+    """Yields commands, each with the state after it: the fields of each index, and the index of each alias."""
+    indexes, aliases = {}, {}
+    for field in map("f{}".format, itertools.count()):
+        name, roll = random.choice(NAMES), random.random()
+        index = aliases.get(name, name)
+        if roll < 0.02:
+            command, indexes, aliases = "FLUSHALL", {}, {}
+        elif name not in indexes and indexes and roll < 0.4:
+            target = random.choice(list(indexes))
+            command, aliases = f"FT.ALIASUPDATE {name} {target}", aliases | {name: target}
+        elif index not in indexes:
+            command, indexes = f"FT.CREATE {name} SCHEMA {field} TEXT", indexes | {name: [field]}
+        elif roll < 0.6:
+            command, indexes = f"FT.ALTER {name} SCHEMA ADD {field} TEXT", indexes | {index: [*indexes[index], field]}
+        elif name in aliases and roll < 0.8:
+            command, aliases = f"FT.ALIASDEL {name}", {alias: to for alias, to in aliases.items() if alias != name}
+        else:
+            command, indexes = f"FT.DROPINDEX {name}", {own: kept for own, kept in indexes.items() if own != index}
+            aliases = {alias: to for alias, to in aliases.items() if to != index}
+        yield command, indexes, aliases
+
+
+class ChangingPrimary(ScriptedPrimary):
+    """Has run the commands of `history` up to `position`, and may run another before each reply."""
+
+    history, position, is_busy = (), 0, False
+
+    def answer(self, peer, args):
+        self.position += self.is_busy and random.random() < 0.3
+        _, indexes, aliases = self.history[min(self.position, len(self.history) - 1)]
+        if args[0] == b"FT._LIST":
+            return reply(list(indexes))
+        if args[0] not in (b"FT.INFO", b"FT.ALIASLIST"):
+            return b"+OK\r\n"
+        index = aliases.get(args[1].decode(), args[1].decode())
+        if index not in indexes:
+            return b"-Unknown index name\r\n"
+        own_aliases = [alias for alias, to in aliases.items() if to == index]
+        return reply(info(index, fields=indexes[index]) if args[0] == b"FT.INFO" else own_aliases)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_the_definitions_agree_however_far_the_primary_is_ahead(replica, is_busy):
+    for _ in range(150):
+        history, snapshot = list(itertools.islice(random_history(), 20)), random.randrange(19)
+        with ChangingPrimary() as primary:
+            primary.history, primary.position, primary.is_busy = history, random.randrange(snapshot, 20), is_busy
+            link = Link(replica, primary, "ft_index0")
+            for position in range(snapshot + 1, 20):
+                primary.position = max(primary.position, position + random.randrange(4))
+                link.apply(history[position][0])
+            _, indexes, aliases = history[-1]
+            wanted = {index: (index, sorted(fields)) for index, fields in indexes.items()}
+            wanted |= {alias: wanted[index] for alias, index in aliases.items()}
+            commands = [command for command, _, _ in history]
+            assert [fields_of(replica, name) for name in NAMES] == list(map(wanted.get, NAMES)), (snapshot, commands)
+            # A busy primary can drop an index while it is read, and create it again before the replica asks why.
+            assert is_busy or FINDING not in findings(replica), (snapshot, commands)
+            assert replica.call("REPLICAOF", "NO", "ONE") == b"OK"
 
 
 def test_each_database_of_valkey_has_its_own_indexes(replica, primary):

@@ -47,7 +47,7 @@ mod text;
 mod value;
 mod vector;
 
-pub use definition::{Definition, KeyType, arguments_from_info};
+pub use definition::{Definition, Description, KeyType};
 pub use document::{Document, HashFields};
 pub use error::Error;
 pub use guard::Guard;

@@ -1,7 +1,11 @@
 //! Copies the definitions of the primary's search indexes.
 //!
 //! The stream's commands are repeated. After a full sync, a second connection asks for the definitions with FT._LIST, FT.INFO and
-//! FT.ALIASLIST. Those may be newer than the snapshot, so the stream can create an index or a field that exists already.
+//! FT.ALIASLIST. Those may be newer than the snapshot, so a name in the stream may mean something else here than it did on the primary.
+//! Two rules make both sides agree once the stream has caught up:
+//!
+//! - A new index replaces whatever has its name. Its further fields and its aliases follow in the stream.
+//! - Any other change is repeated only if it names an index, and not an alias. Otherwise the definitions are copied again.
 //!
 //! Invariants:
 //! - A definition never stops the link. If it cannot be copied, it is skipped, and the finding `search-index-skipped` says so.
@@ -15,12 +19,14 @@ use super::link::{PrimaryConnection, Stop};
 use base::{DB_COUNT, DbId};
 use config::redact::{UserData, without_arguments};
 use engine::run::Scratch;
+use search::Description;
 use search::recorded::{Change, Module};
+use std::collections::BTreeSet;
 use wire::args::Args;
 use wire::value::Value;
 
-/// The errors which say that a change has been made already.
-const REPEATED: [&str; 2] = ["Index already exists", "Duplicate field in schema"];
+/// The names of the indexes in a database.
+type Names = BTreeSet<Vec<u8>>;
 
 /// Logs why something is not copied.
 fn log_skipped(why: &str) {
@@ -48,80 +54,167 @@ fn run(link: &PrimaryConnection<'_>, db: DbId, command: &[&[u8]]) -> Result<Resu
     }
 }
 
+/// Returns the reply of this server to a command that only reads.
+fn query_own(link: &PrimaryConnection<'_>, db: DbId, command: &[&[u8]]) -> Result<Value, Stop> {
+    link.query(db, command)?.map_err(|error| Stop::Broken(format!("cannot read the search indexes: {error}")))
+}
+
+/// The names in a reply to FT._LIST.
+fn names_in(list: &Value) -> Names {
+    list.elements().iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect()
+}
+
 /// Repeats a command of the stream. Returns false if it was skipped.
 pub(super) fn repeat(link: &PrimaryConnection<'_>, db: DbId, change: Change, args: &Args<'_>) -> Result<bool, Stop> {
     let Some(command) = change.command(args) else {
         log_skipped(&format!("Larder does not repeat {}", printable(args.at(0))));
         return Ok(false);
     };
-    let Err(why) = run(link, db, &command)? else { return Ok(true) };
+    let own = names_in(&query_own(link, db, &[b"FT._LIST"])?);
+    let (name, target) = (args.nth(1).unwrap_or_default(), args.nth(2).unwrap_or_default());
+    let is_index = own.contains(name);
+    let copy_again = || copy_with(link, |source| source.copy_again(db, &own));
     match change {
-        // What is absent need not be removed.
-        Change::Drop | Change::DropAlias => return Ok(true),
-        Change::Create | Change::Alter if REPEATED.iter().any(|text| why.contains(text)) => return Ok(true),
-        // The alias must not stay with its earlier index.
-        Change::SetAlias => _ = run(link, db, &[b"FT.ALIASDEL", args.nth(1).unwrap_or_default()])?,
-        Change::Create | Change::Alter | Change::Other => {}
+        Change::Create if is_index => _ = run(link, db, &[b"FT.DROPINDEX", name])?,
+        Change::Create => _ = run(link, db, &[b"FT.ALIASDEL", name])?,
+        Change::Alter | Change::Drop if !is_index => return copy_again(),
+        Change::SetAlias if is_index || !own.contains(target) => {
+            // The alias must not stay with its earlier index.
+            _ = run(link, db, &[b"FT.ALIASDEL", name])?;
+            return copy_again();
+        }
+        Change::Alter | Change::Drop | Change::SetAlias | Change::DropAlias | Change::Other => {}
     }
-    log_skipped(&why);
-    Ok(false)
+    match (run(link, db, &command)?, change) {
+        // What is absent need not be removed.
+        (Ok(()), _) | (Err(_), Change::DropAlias) => Ok(true),
+        // Some of its fields may have been copied already.
+        (Err(_), Change::Alter) => copy_again(),
+        (Err(why), _) => {
+            log_skipped(&why);
+            Ok(false)
+        }
+    }
 }
 
-/// Creates the indexes that the primary has now. `stream` is kept alive meanwhile.
+/// Creates the indexes that the primary has now, after a full sync. `stream` is kept alive meanwhile.
 pub(super) fn copy_all(link: &PrimaryConnection<'_>, module: Module, stream: &mut Connection<'_>) -> Result<(), Stop> {
-    let is_complete = match copy_databases(link, module, stream) {
-        Ok(is_complete) => is_complete,
-        Err(Stop::Broken(why) | Stop::Failed(why)) => {
-            link.ensure_current()?;
-            log_skipped(&why);
-            false
+    let db_count = if module == Module::Valkey { DB_COUNT } else { 1 };
+    let is_complete = copy_with(link, |source| {
+        for db in (0..db_count as u8).map(DbId) {
+            if !source.select(db)? {
+                break;
+            }
+            for name in source.list()? {
+                stream.keep_alive();
+                source.copy_index(db, &name, None)?;
+            }
         }
-        Err(Stop::Canceled) => return Err(Stop::Canceled),
-    };
+        Ok(())
+    })?;
     if is_complete { Ok(()) } else { run_own(link, &[], |upstream| upstream.has_skipped_index = true) }
 }
 
-/// Returns false if an index was skipped.
-fn copy_databases(link: &PrimaryConnection<'_>, module: Module, stream: &mut Connection<'_>) -> Result<bool, Stop> {
+/// Connects to the primary, and runs `copy`. Returns false if something was skipped.
+fn copy_with(
+    link: &PrimaryConnection<'_>,
+    copy: impl FnOnce(&mut Source<'_>) -> Result<(), Stop>,
+) -> Result<bool, Stop> {
     let upstream = link.upstream()?;
-    let mut source = Connection::open_plain(link, &upstream.host, upstream.port)?;
-    let db_count = if module == Module::Valkey { DB_COUNT } else { 1 };
-    let mut is_complete = true;
-    for db in (0..db_count as u8).map(DbId) {
-        if db != DbId(0) {
-            match source.query(&[b"SELECT", db.0.to_string().as_bytes()])? {
-                // The primary has fewer databases.
-                Value::Error(error) if error.starts_with(b"ERR ") => break,
-                reply @ Value::Error(_) => return Err(Stop::Failed(unexpected("SELECT", &reply))),
-                _ => {}
-            }
+    let copied = Connection::open_plain(link, &upstream.host, upstream.port).and_then(|connection| {
+        let mut source = Source { link, connection, is_complete: true };
+        copy(&mut source).map(|()| source.is_complete)
+    });
+    match copied {
+        Err(Stop::Broken(why) | Stop::Failed(why)) => {
+            link.ensure_current()?;
+            log_skipped(&why);
+            Ok(false)
         }
-        let names = match source.query(&[b"FT._LIST"])? {
-            Value::Array(names) => names,
-            reply => return Err(Stop::Failed(unexpected("FT._LIST", &reply))),
-        };
-        for name in names.iter().filter_map(Value::as_bytes) {
-            stream.keep_alive();
-            let mut copied = create(link, db, name, &source.query(&[b"FT.INFO", name])?)?;
-            if copied.is_ok() {
-                copied = add_aliases(link, db, name, &source.query(&[b"FT.ALIASLIST", name])?)?;
-            }
-            if let Err(why) = copied {
-                log_skipped(&why);
-                is_complete = false;
-            }
-        }
+        copied => copied,
     }
-    Ok(is_complete)
 }
 
-/// Creates an index from the primary's reply to FT.INFO.
-fn create(link: &PrimaryConnection<'_>, db: DbId, name: &[u8], info: &Value) -> Result<Result<(), String>, Stop> {
-    let Some(arguments) = search::arguments_from_info(info) else {
-        return Ok(Err(unexpected(&format!("FT.INFO {}", printable(name)), info)));
-    };
-    let command: Vec<&[u8]> = std::iter::once(&b"FT.CREATE"[..]).chain(arguments.iter().map(Vec::as_slice)).collect();
-    run(link, db, &command)
+/// The connection on which the primary's present definitions are read.
+struct Source<'s> {
+    link: &'s PrimaryConnection<'s>,
+    connection: Connection<'s>,
+    /// False once an index has been skipped.
+    is_complete: bool,
+}
+
+impl Source<'_> {
+    /// Returns false if the primary has fewer databases.
+    fn select(&mut self, db: DbId) -> Result<bool, Stop> {
+        if db == DbId(0) {
+            return Ok(true);
+        }
+        match self.connection.query(&[b"SELECT", db.0.to_string().as_bytes()])? {
+            Value::Error(error) if error.starts_with(b"ERR ") => Ok(false),
+            reply @ Value::Error(_) => Err(Stop::Failed(unexpected("SELECT", &reply))),
+            _ => Ok(true),
+        }
+    }
+
+    fn list(&mut self) -> Result<Names, Stop> {
+        match self.connection.query(&[b"FT._LIST"])? {
+            list @ Value::Array(_) => Ok(names_in(&list)),
+            reply => Err(Stop::Failed(unexpected("FT._LIST", &reply))),
+        }
+    }
+
+    /// Drops those of the indexes `own` that the primary lacks, and adds the indexes, fields and aliases that are missing here.
+    fn copy_again(&mut self, db: DbId, own: &Names) -> Result<(), Stop> {
+        if !self.select(db)? {
+            return Err(Stop::Failed(format!("the primary refused to select database {}", db.0)));
+        }
+        let listed = self.list()?;
+        for name in own.difference(&listed) {
+            run(self.link, db, &[b"FT.DROPINDEX", name])?.map_err(Stop::Failed)?;
+        }
+        for name in &listed {
+            let info = own.contains(name).then(|| query_own(self.link, db, &[b"FT.INFO", name])).transpose()?;
+            self.copy_index(db, name, info.as_ref().and_then(Description::of).as_ref())?;
+        }
+        Ok(())
+    }
+
+    /// Copies an index with its aliases. `own` describes it, if it exists here.
+    fn copy_index(&mut self, db: DbId, name: &[u8], own: Option<&Description>) -> Result<(), Stop> {
+        let info = self.connection.query(&[b"FT.INFO", name])?;
+        let mut copied = match Description::of(&info).filter(|wanted| wanted.name() == name) {
+            Some(wanted) => define(self.link, db, &wanted, own)?,
+            None => Err(unexpected(&format!("FT.INFO {}", printable(name)), &info)),
+        };
+        if copied.is_ok() {
+            copied = add_aliases(self.link, db, name, &self.connection.query(&[b"FT.ALIASLIST", name])?)?;
+        }
+        // The primary may just have dropped the index.
+        if let Err(why) = copied
+            && self.list()?.contains(name)
+        {
+            log_skipped(&why);
+            self.is_complete = false;
+        }
+        Ok(())
+    }
+}
+
+/// Creates the index `wanted`, or adds the fields that `own` lacks.
+fn define(
+    link: &PrimaryConnection<'_>,
+    db: DbId,
+    wanted: &Description,
+    own: Option<&Description>,
+) -> Result<Result<(), String>, Stop> {
+    match own.map(|own| wanted.alter_command(own)) {
+        None => {
+            _ = run(link, db, &[b"FT.ALIASDEL", wanted.name()])?;
+            run(link, db, &wanted.create_command())
+        }
+        Some(Some(command)) => run(link, db, &command),
+        Some(None) => Ok(Ok(())),
+    }
 }
 
 /// Adds the aliases of an index from the primary's reply to FT.ALIASLIST.

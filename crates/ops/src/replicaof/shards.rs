@@ -13,6 +13,7 @@ use engine::run::Resolved;
 use service::executor::{CallError, ErrorCode, Executor};
 use std::time::Duration;
 use wire::args::{Args, Ranges};
+use wire::reply::Protocol;
 use wire::value::Value;
 
 /// Pause before a write is repeated for the first time. Usually a shard is only spilling.
@@ -98,9 +99,12 @@ impl PrimaryConnection<'_> {
         }
     }
 
-    /// Runs a command that only reads.
+    /// Runs a command that only reads. The reply is in RESP2, like those of the primary.
     pub(super) fn query(&self, db: DbId, args: &[&[u8]]) -> Result<Result<Value, String>, Stop> {
-        self.insist(db, async |executor| executor.query(args).await)
+        self.insist(db, async |executor| {
+            executor.session().protocol = Protocol::Resp2;
+            executor.query(args).await
+        })
     }
 
     /// Runs FLUSHALL or a change of functions in all shards but 0. A second run does no harm: the error of a function is ignored.

@@ -1,4 +1,4 @@
-//! Turns another server's reply to FT.INFO into the arguments of FT.CREATE.
+//! Turns a reply to FT.INFO into the arguments of FT.CREATE or FT.ALTER.
 //!
 //! Deliberately not here: whether Larder supports them. An option that this file does not know is passed on, so that the parser
 //! refuses it by name.
@@ -39,8 +39,44 @@ fn find<'v>(list: &'v [Value], name: &str) -> Option<&'v Value> {
     list.as_chunks().0.iter().find(|[key, _]| key.as_bytes() == Some(name.as_bytes())).map(|[_, value]| value)
 }
 
-/// The arguments of FT.CREATE, from the name on, for a reply in RESP2. `None` if it has another shape.
-pub fn arguments_from_info(info: &Value) -> Option<Vec<Vec<u8>>> {
+/// An index as FT.INFO describes it.
+#[derive(Debug)]
+pub struct Description {
+    /// The arguments of FT.CREATE from the name to `SCHEMA`.
+    head: Vec<Vec<u8>>,
+    /// The arguments for each field: `identifier AS name type …`.
+    fields: Vec<Vec<Vec<u8>>>,
+}
+
+impl Description {
+    /// Reads a reply in RESP2. `None` if it has another shape.
+    pub fn of(info: &Value) -> Option<Description> {
+        let attributes = find(info.elements(), "attributes")?.elements();
+        let fields = attributes.iter().map(|attribute| field_of(attribute.elements())).collect::<Option<_>>()?;
+        Some(Description { head: head_of(info)?, fields })
+    }
+
+    /// The name of the index, also if FT.INFO was given an alias.
+    pub fn name(&self) -> &[u8] {
+        &self.head[0]
+    }
+
+    /// The command that creates the index.
+    pub fn create_command(&self) -> Vec<&[u8]> {
+        let arguments = self.head.iter().chain(self.fields.iter().flatten()).map(Vec::as_slice);
+        std::iter::once(&b"FT.CREATE"[..]).chain(arguments).collect()
+    }
+
+    /// The command that adds the fields whose names `earlier` lacks. `None` if it has all.
+    pub fn alter_command(&self, earlier: &Description) -> Option<Vec<&[u8]>> {
+        let is_new = |field: &&Vec<Vec<u8>>| earlier.fields.iter().all(|known| known[2] != field[2]);
+        let mut added = self.fields.iter().filter(is_new).flatten().map(Vec::as_slice).peekable();
+        added.peek()?;
+        Some([b"FT.ALTER", self.name(), b"SCHEMA", b"ADD"].into_iter().chain(added).collect())
+    }
+}
+
+fn head_of(info: &Value) -> Option<Vec<Vec<u8>>> {
     let info = info.elements();
     let definition = find(info, "index_definition")?.elements();
     let mut arguments = vec![text_of(find(info, "index_name")?)?, "ON".into(), text_of(find(definition, "key_type")?)?];
@@ -57,17 +93,15 @@ pub fn arguments_from_info(info: &Value) -> Option<Vec<Vec<u8>>> {
     }
     arguments.extend(find(info, "index_options").map_or(&[][..], Value::elements).iter().filter_map(text_of));
     arguments.push("SCHEMA".into());
-    for attribute in find(info, "attributes")?.elements() {
-        push_field(&mut arguments, attribute.elements())?;
-    }
     Some(arguments)
 }
 
-fn push_field(arguments: &mut Vec<Vec<u8>>, attribute: &[Value]) -> Option<()> {
+fn field_of(attribute: &[Value]) -> Option<Vec<Vec<u8>>> {
     let (head, mut rest) = attribute.split_at_checked(6)?;
     let kind = text_of(find(head, "type")?)?;
     let is_vector = kind == b"VECTOR";
-    arguments.extend([text_of(find(head, "identifier")?)?, "AS".into(), text_of(find(head, "attribute")?)?, kind]);
+    let mut arguments =
+        vec![text_of(find(head, "identifier")?)?, "AS".into(), text_of(find(head, "attribute")?)?, kind];
     if is_vector {
         let given = |(name, option): (&str, &str)| Some([option.into(), text_of(find(rest, name)?)?]);
         let attributes: Vec<Vec<u8>> = VECTOR_ATTRIBUTES.into_iter().filter_map(given).flatten().collect();
@@ -75,7 +109,7 @@ fn push_field(arguments: &mut Vec<Vec<u8>>, attribute: &[Value]) -> Option<()> {
         arguments.extend(attributes);
         let is_flag = |word: &Vec<u8>| Flag::ALL.iter().any(|(_, name)| name.as_bytes() == word);
         arguments.extend(rest.iter().filter_map(text_of).filter(is_flag));
-        return Some(());
+        return Some(arguments);
     }
     while let Some(word) = rest.split_off_first() {
         let word = text_of(word)?;
@@ -86,5 +120,5 @@ fn push_field(arguments: &mut Vec<Vec<u8>>, attribute: &[Value]) -> Option<()> {
             arguments.push(word);
         }
     }
-    Some(())
+    Some(arguments)
 }

@@ -14,7 +14,7 @@ use crate::text::{Language, Stopwords};
 use crate::vector::Space;
 use base::Reader;
 
-pub use from_info::arguments_from_info;
+pub use from_info::Description;
 
 const STORED_VERSION: u8 = 1;
 
