@@ -206,6 +206,38 @@ def test_an_index_has_the_keys_with_its_prefixes_type_and_filter(client):
     assert keys(client) == ["a:1", "a:2"]
 
 
+@pytest.mark.parametrize(
+    ("condition", "expected"),
+    [("!(@state=='old')", "ab"), ("@state!='old'", "b"), ("@state<5||@age==1", "a"), ("@state==@other", "")],
+)
+def test_the_filter_of_an_index_finds_a_comparison_with_a_missing_field_false(client, condition, expected):
+    for document in ("a age 1", "b state 7", "c state old"):
+        run(client, f"HSET {document}")
+    assert client.call("FT.CREATE", "idx", "FILTER", condition, "SCHEMA", "age", "NUMERIC") == b"OK"
+    assert keys(client) == list(expected)
+
+
+def test_a_division_by_zero_is_infinite(client):
+    run(client, "FT.CREATE idx SCHEMA n NUMERIC SORTABLE")
+    run(client, "HSET a n -5")
+    assert run(client, "FT.AGGREGATE idx * APPLY @n/0 AS quotient")[1][-2:] == [b"quotient", b"-inf"]
+
+
+def test_a_field_may_be_added_without_asking_for_a_scan(client):
+    run(client, "FT.CREATE idx SCHEMA prompt TEXT")
+    assert run(client, "FT.ALTER idx SKIPINITIALSCAN SCHEMA ADD model TAG") == b"OK"
+    run(client, "HSET a prompt hello model small")
+    assert keys(client, "@model:{small}") == ["a"]
+    assert "Invalid field type" in error(client, "FT.ALTER idx SKIPINITIALSCAN SCHEMA ADD other")
+
+
+def test_a_short_word_finds_its_other_forms(client):
+    run(client, "FT.CREATE idx SCHEMA text TEXT")
+    for word in ("flies", "fly", "flying", "flow"):
+        run(client, f"HSET {word} text {word}")
+    assert sorted(keys(client, "fly")) == ["flies", "fly", "flying"]
+
+
 def test_a_language_chooses_the_stemmer(client):
     run(client, "FT.CREATE idx LANGUAGE german SCHEMA text TEXT")
     run(client, "HSET a text Häuser")

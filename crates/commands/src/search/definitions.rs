@@ -65,13 +65,12 @@ pub(super) fn create(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 pub(super) fn alter(call: &mut Call<'_>) -> Result<Flow, Error> {
     let definition = find(call, call.arg(1))?.ok_or(UNKNOWN)?;
-    if call.is_word(2, "SKIPINITIALSCAN") {
-        return Err(search::Error::Unsupported("SKIPINITIALSCAN".into()).into());
-    }
-    if !call.is_word(2, "SCHEMA") || !call.is_word(3, "ADD") {
+    // Clients send this option to save time. In Redis, too, the new fields of a document are indexed at its next write.
+    let schema = 2 + usize::from(call.is_word(2, "SKIPINITIALSCAN"));
+    if !call.is_word(schema, "SCHEMA") || !call.is_word(schema + 1, "ADD") {
         return Err(Error::text("ERR FT.ALTER must be followed by the index and SCHEMA ADD"));
     }
-    store(call, &definition.with_fields(&arguments_from(call, 4))?)
+    store(call, &definition.with_fields(&arguments_from(call, schema + 2))?)
 }
 
 pub(super) fn drop_index(call: &mut Call<'_>) -> Result<Flow, Error> {

@@ -5,7 +5,7 @@
 mod reducers;
 
 use crate::error::Error;
-use crate::expression::Expression;
+use crate::expression::{Expression, IfAbsent};
 use crate::guard::Guard;
 use crate::value::{Value, compare_lists};
 use std::cmp::Ordering;
@@ -83,7 +83,7 @@ impl Step {
                 let part_count = expression.part_count();
                 for row in &mut rows {
                     guard.spend(part_count * row.copy_step_count())?;
-                    row.values[*slot] = expression.evaluate(&row.values)?;
+                    row.values[*slot] = expression.evaluate(&row.values, IfAbsent::Fail)?;
                     guard.hold(row.values[*slot].bytes())?;
                 }
             }
@@ -91,7 +91,7 @@ impl Step {
                 let part_count = expression.part_count();
                 for row in std::mem::take(&mut rows) {
                     guard.spend(part_count * row.copy_step_count())?;
-                    if expression.evaluate(&row.values)?.is_true() {
+                    if expression.evaluate(&row.values, IfAbsent::Fail)?.is_true() {
                         rows.push(row);
                     }
                 }

@@ -8,6 +8,7 @@
 use super::{Document, Form};
 use crate::definition::{Definition, Field, FieldType, Filter};
 use crate::error::shown;
+use crate::expression::IfAbsent;
 use crate::place::Place;
 use crate::value::Value;
 use crate::vector::{Space, norm_of};
@@ -177,5 +178,5 @@ fn passes(filter: &Filter, key: &[u8], document: Document<'_>) -> bool {
         selector.as_ref().map_or_else(|| Value::text(key), |one| document.value(one, Form::Typed))
     };
     let row: Vec<Value> = filter.properties.iter().map(value_of).collect();
-    filter.expression.evaluate(&row).is_ok_and(|value| value.is_true())
+    filter.expression.evaluate(&row, IfAbsent::CompareFalse).is_ok_and(|value| value.is_true())
 }

@@ -29,6 +29,15 @@ pub(crate) enum Operator {
     Power,
 }
 
+/// What an expression does with a property that its row lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfAbsent {
+    /// It fails.
+    Fail,
+    /// Every comparison with the property is false, also `!=`.
+    CompareFalse,
+}
+
 /// A parsed expression.
 #[derive(Debug)]
 pub(crate) enum Expression {
@@ -59,27 +68,31 @@ impl Expression {
     }
 
     /// Its value for a row.
-    pub fn evaluate(&self, row: &[Value]) -> Result<Value, Error> {
+    pub fn evaluate(&self, row: &[Value], if_absent: IfAbsent) -> Result<Value, Error> {
         Ok(match self {
             Expression::Constant(value) => value.clone(),
-            Expression::Property(slot, name) if row[*slot] == Value::Absent => {
+            Expression::Property(slot, name) if row[*slot] == Value::Absent && if_absent == IfAbsent::Fail => {
                 return Err(invalid!("A row has no value for `{0}`; test for it with exists(@{0})", shown(name)));
             }
             Expression::Property(slot, _) => row[*slot].clone(),
-            Expression::Not(operand) => Value::boolean(!operand.evaluate(row)?.is_true()),
+            Expression::Not(operand) => Value::boolean(!operand.evaluate(row, if_absent)?.is_true()),
             Expression::Exists(operand) => Value::boolean(match &**operand {
                 Expression::Property(slot, _) => !row[*slot].is_missing(),
-                other => !other.evaluate(row)?.is_missing(),
+                other => !other.evaluate(row, if_absent)?.is_missing(),
             }),
-            Expression::Case(parts) => parts[if parts[0].evaluate(row)?.is_true() { 1 } else { 2 }].evaluate(row)?,
-            Expression::Call(function, arguments) => function.call(arguments.iter().map(|one| one.evaluate(row)))?,
+            Expression::Case(parts) => {
+                parts[if parts[0].evaluate(row, if_absent)?.is_true() { 1 } else { 2 }].evaluate(row, if_absent)?
+            }
+            Expression::Call(function, arguments) => {
+                function.call(arguments.iter().map(|one| one.evaluate(row, if_absent)))?
+            }
             Expression::Chain(first, others) => {
-                let mut value = first.evaluate(row)?;
+                let mut value = first.evaluate(row, if_absent)?;
                 for (operator, operand) in others {
                     value = match operator {
-                        Operator::Or => Value::boolean(value.is_true() || operand.evaluate(row)?.is_true()),
-                        Operator::And => Value::boolean(value.is_true() && operand.evaluate(row)?.is_true()),
-                        _ => operator.apply(&value, &operand.evaluate(row)?)?,
+                        Operator::Or => Value::boolean(value.is_true() || operand.evaluate(row, if_absent)?.is_true()),
+                        Operator::And => Value::boolean(value.is_true() && operand.evaluate(row, if_absent)?.is_true()),
+                        _ => operator.apply(&value, &operand.evaluate(row, if_absent)?)?,
                     };
                 }
                 value
@@ -95,6 +108,9 @@ impl Operator {
         let is_equal = || compare(left, right) == Ok(Some(Ordering::Equal));
         match self {
             Operator::Or | Operator::And => unreachable!("their right operand is evaluated only if needed"),
+            Operator::Equal | Operator::NotEqual if [left, right].contains(&&Value::Absent) => {
+                Ok(Value::boolean(false))
+            }
             Operator::Equal => Ok(Value::boolean(is_equal())),
             Operator::NotEqual => Ok(Value::boolean(!is_equal())),
             Operator::Less => test(Ordering::is_lt),
@@ -104,7 +120,7 @@ impl Operator {
             Operator::Add => calculate(|left, right| left + right),
             Operator::Subtract => calculate(|left, right| left - right),
             Operator::Multiply => calculate(|left, right| left * right),
-            Operator::Divide => calculate(|left, right| if right == 0.0 { f64::NAN } else { left / right }),
+            Operator::Divide => calculate(|left, right| left / right),
             Operator::Remainder => calculate(|left, right| left % right),
             Operator::Power => calculate(f64::powf),
         }
@@ -116,9 +132,10 @@ fn operand(value: &Value) -> Result<f64, Error> {
     value.to_number().ok_or_else(|| invalid!("Could not convert {} to a number", text()))
 }
 
-/// Compares as numbers if either is one. Returns `None` for NaN, and for null beside another value.
+/// Compares as numbers if either is one. Returns `None` for NaN, for an absent value, and for null beside another value.
 fn compare(left: &Value, right: &Value) -> Result<Option<Ordering>, Error> {
     Ok(match (left, right) {
+        (Value::Absent, _) | (_, Value::Absent) => None,
         _ if left.is_missing() != right.is_missing() => None,
         (Value::Number(_), _) | (_, Value::Number(_)) => operand(left)?.partial_cmp(&operand(right)?),
         _ => Some(left.compare(right)),
@@ -133,7 +150,7 @@ mod tests {
         let row = [Value::Number(4.0), Value::text(*b"Hello"), Value::Absent];
         let mut slot_of =
             |name: &[u8]| [&b"n"[..], b"t", b"none"].iter().position(|one| *one == name).ok_or(Error::Unreadable);
-        let value = parse(text.as_bytes(), &mut slot_of)?.evaluate(&row)?;
+        let value = parse(text.as_bytes(), &mut slot_of)?.evaluate(&row, IfAbsent::Fail)?;
         Ok(value.to_text().map_or_else(|| format!("{value:?}"), |text| shown(&text)))
     }
 

@@ -104,7 +104,7 @@ impl Text {
         });
         assert!(id < MARK, "a partition has no memory for so many words");
         if id == known_count
-            && let stem = definition.language.stem(word)
+            && let stem = definition.language.indexed_stem(word)
             && *stem != *word
         {
             self.stems.add(&stem, id, |_| false);

@@ -73,7 +73,7 @@ impl Marker<'_> {
         self.guard.spend(text.len() * (8 + self.words.len()))?;
         let mut tokens: Vec<Token> = Vec::new();
         each_word(text, |word, place| {
-            let stem = self.request.definition.language.stem(word);
+            let stem = self.request.definition.language.indexed_stem(word);
             let is_match = |wanted: &&Word| {
                 let has_stem = |(own, filter): &(Vec<u8>, crate::index::FieldFilter)| {
                     *own == *stem && filter.fields >> number & 1 == 1

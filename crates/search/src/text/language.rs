@@ -4,10 +4,11 @@ use super::words::lowercase;
 use crate::error::{Error, shown};
 use frostem::{Algorithm, Stemmer};
 use std::borrow::Cow;
-use std::ops::RangeInclusive;
 
-/// The lengths of the words that are stemmed.
-const STEMMED_BYTES: RangeInclusive<usize> = 4..=128;
+/// The longest word that is stemmed.
+const STEMMED_BYTES_MAX: usize = 128;
+/// The shortest word of a document that is stemmed, as in Redis.
+const INDEXED_STEMMED_BYTES_MIN: usize = 4;
 /// The words that an index leaves out by default.
 const STOPWORDS: &str = "a an and are as at be but by for if in into is it no not of on or such that the their then there \
                          these they this to was will with";
@@ -28,9 +29,14 @@ impl Language {
         self.0.name()
     }
 
+    /// The stem by which a word of a document is found.
+    pub fn indexed_stem(self, word: &[u8]) -> Cow<'_, [u8]> {
+        if word.len() < INDEXED_STEMMED_BYTES_MIN { Cow::Borrowed(word) } else { self.stem(word) }
+    }
+
     /// The stem of a word in lowercase.
     pub fn stem(self, word: &[u8]) -> Cow<'_, [u8]> {
-        let text = std::str::from_utf8(word).ok().filter(|text| STEMMED_BYTES.contains(&text.len()));
+        let text = std::str::from_utf8(word).ok().filter(|text| text.len() <= STEMMED_BYTES_MAX);
         match text.map(|text| Stemmer::new(self.0).stem(text)) {
             Some(Cow::Owned(stem)) => Cow::Owned(stem.into_bytes()),
             Some(Cow::Borrowed(stem)) => Cow::Borrowed(stem.as_bytes()),
