@@ -12,7 +12,7 @@ from tests.harness.s3_proxy import S3Proxy
 from tests.harness.s3_server import KEY, SECRET, S3Server
 from tests.harness.versions import ENABLED, each_version
 from tests.operations.aws_mocks import IDENTITY, running_mock
-from tests.operations.backups import DATA_CORRUPT, SMALL, write_keys
+from tests.operations.backups import DATA_CORRUPT, INCOMPLETE, SMALL, write_keys
 from tests.operations.recovery import (
     EVERY_SECOND,
     assert_blobs,
@@ -134,6 +134,13 @@ def test_amazons_rules_allow_backups_that_download_no_reused_file(start_server, 
 
 def has_checksum(request):
     return any(name.startswith("x-amz-checksum-") for name in request.headers)
+
+
+def test_latest_without_an_archive_names_the_backup(start_server, env, tmp_path):
+    assert isinstance(start_server(SMALL, env=env).call("BACKUP", URL), list)
+    result = run_larder("restore", URL, "--data-dir", tmp_path / "restored", *LATEST, env=env)
+    assert (result.returncode, f"from the backup {URL}/2" in result.stdout) == (INCOMPLETE, True), result
+    assert "the end of the archive" not in result.stdout
 
 
 def test_a_service_without_checksum_headers_gets_none(start_server, proxy, env):

@@ -345,8 +345,11 @@ impl<'s> LogInventory<'s> {
                 other.stream,
             )));
         }
-        let state = format!("to the end of the archive, {second}");
         let dir = self.storage.locate(&base.name);
+        let state = match found {
+            Some(_) => format!("to the end of the archive, {second}"),
+            None => format!("from the backup {}", dir.display()),
+        };
         let gap =
             found.is_none().then(|| format!("no archive continues {}, so later writes are missing", dir.display()));
         if let Some(end_ms) = base.head.and_then(|head| self.ends.get(&head.stream)) {
