@@ -45,6 +45,12 @@ def counts(server: Server) -> dict[str, float]:
     return {code: float(count) for code, count in re.findall(r'larder_health_findings\{code="(.*)"\} (.*)', text)}
 
 
+def readiness(server: Server) -> str:
+    """Returns the body of the response to /health/ready."""
+    with contextlib.closing(Http(server.admin_port, host=server.host)) as client:
+        return client.request("GET", "/health/ready").body.decode()
+
+
 def doctor(server: Server, *flags: object) -> subprocess.CompletedProcess[str]:
     """Runs `larder doctor` as the default user."""
     login = {} if server.password is None else {"LARDER_REQUIREPASS": server.password}

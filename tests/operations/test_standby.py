@@ -11,7 +11,7 @@ import pytest
 
 from tests.harness import Background, Refused, Server, ServerDied, run_larder, wait_until
 from tests.harness.dataset import assert_same_keys, fill, read_all
-from tests.harness.health import findings, wait_for_finding
+from tests.harness.health import findings, readiness, wait_for_finding
 from tests.harness.random_writes import RandomWrites
 from tests.harness.s3_server import S3Server, s3_client
 from tests.operations.backups import DAMAGES, take_backup, write_keys
@@ -325,6 +325,7 @@ def test_a_standby_waits_for_a_log_archive(start_server, tmp_path):
     with new_standby(tmp_path) as standby:
         started = Background(standby.start)
         wait_until(lambda: "archive-format log" in standby.log(), "the standby says what it lacks")
+        assert "loading a backup, or waiting for one" in readiness(standby)
         primary.flags += ["--archive-format", "log"]
         primary.restart()
         started.result()

@@ -12,7 +12,7 @@ import redis
 
 from tests.harness import Background, Cluster, Refused, wait_until
 from tests.harness.features import start_forwarding_cluster
-from tests.harness.health import findings, wait_for_finding
+from tests.harness.health import doctor, findings, readiness, wait_for_finding
 from tests.harness.shards import detach, spread, wait_until_settled
 from tests.operations.backups import take_backup
 from tests.operations.recovery import wait_for_base
@@ -100,6 +100,8 @@ def test_a_planned_switch_loses_nothing_and_the_waiting_peers_join(cluster, tmp_
             wait_until(standby.is_serving, "the first peer is the standby")
             orders.await_progress()
             assert [node for node in second.nodes if node.is_ready()] == [standby]
+            assert "no-fault-tolerance" not in doctor(standby).stdout
+            assert all("waiting for the cluster" in readiness(node) for node in second.nodes if node is not standby)
             demoted = site_tool(cluster.follower(), "demote")
             assert demoted.returncode == 0, demoted
             for node in cluster.nodes:

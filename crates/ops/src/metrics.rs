@@ -12,7 +12,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
-use service::readiness::Health;
+use service::readiness::{Health, StageReport};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -359,7 +359,11 @@ pub trait MetricsSource: Send + Sync {
 /// Used while the data directory is being opened: has no numbers and is not ready, until [`Opening::done`] sets another
 /// source.
 #[derive(Default)]
-pub struct Opening(OnceLock<Arc<dyn MetricsSource>>);
+pub struct Opening {
+    /// What the server does meanwhile.
+    pub stage: StageReport,
+    source: OnceLock<Arc<dyn MetricsSource>>,
+}
 
 impl Opening {
     /// Uses `source` from here on.
@@ -367,21 +371,21 @@ impl Opening {
     /// # Panics
     /// If a source was set before.
     pub fn done(&self, source: Arc<dyn MetricsSource>) {
-        assert!(self.0.set(source).is_ok(), "a directory is opened once");
+        assert!(self.source.set(source).is_ok(), "a directory is opened once");
     }
 }
 
 impl MetricsSource for Opening {
     fn read(&self, metric: Metric, readings: &mut Readings) {
-        if let Some(source) = self.0.get() {
+        if let Some(source) = self.source.get() {
             source.read(metric, readings);
         }
     }
 
     fn health(&self) -> Health {
-        match self.0.get() {
+        match self.source.get() {
             Some(source) => source.health(),
-            None => Health::NotReady("opening the data directory".to_owned()),
+            None => self.stage.health(),
         }
     }
 }

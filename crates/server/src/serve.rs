@@ -158,7 +158,7 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
     };
     let mut signals = StopSignals::default();
     let had_data = data_dir::holds_data(&settings.data_dir());
-    let (node, membership) = match cluster::open(&settings, &runtime, &tls, &mut signals) {
+    let (node, membership) = match cluster::open(&settings, &runtime, &tls, &mut signals, &opening.stage) {
         Ok(cluster::OpenedNode { node, membership }) => (Arc::new(node), membership),
         Err(exit) => return exit,
     };

@@ -38,6 +38,7 @@ use parking_lot::Mutex;
 use replication::{ADDRESS_BYTES_MAX, ClusterId};
 use service::listener::{self, Unavailable};
 use service::memory_limit::memory_limit;
+use service::readiness::{Stage, StageReport};
 use service::signals::StopSignals;
 use socket2::Socket;
 use std::collections::BTreeSet;
@@ -91,6 +92,7 @@ pub fn open(
     runtime: &Runtime,
     tls: &Arc<Tls>,
     signals: &mut StopSignals,
+    stage: &StageReport,
 ) -> Result<OpenedNode, Exit> {
     let data_dir = settings.data_dir();
     let seeds = seeds(settings)?;
@@ -107,7 +109,8 @@ pub fn open(
     let retired = Retirement::read(&data_dir).map_err(|error| failed(&error))?;
     let is_empty = retired.is_none() && MemberFiles::read(&data_dir).is_none() && !data_dir::holds_data(&data_dir);
     if is_empty && settings.number(PORT) == 0 && seeds.is_empty() && loading::is_wanted(settings) {
-        loading::load(settings, &own_address(settings, &seeds, None).to_string(), signals)?;
+        let address = own_address(settings, &seeds, None).to_string();
+        stage.during(Stage::Loading, || loading::load(settings, &address, signals))?;
     }
     let files = MemberFiles::read(&data_dir);
     let retired = follow_rescue(settings, &seeds, files.as_ref(), retired)?;
@@ -142,7 +145,7 @@ pub fn open(
     let credentials = secret(settings, &data_dir).and_then(|secret| Credentials::new(&secret, tls));
     let credentials =
         credentials.map_err(|error| failed(&error))?.with_previous_secret(&settings.text(PREVIOUS_SECRET));
-    let mut startup = Startup { settings, runtime, signals, data_dir, seeds, own, sockets, credentials };
+    let mut startup = Startup { settings, runtime, signals, stage, data_dir, seeds, own, sockets, credentials };
     let node = match retired {
         Some(retired) => startup.replace(retired)?.ok_or(Exit::DataCorrupt)?,
         None if plan.is_some() || is_new => startup.open_new(plan, has_secret, loading::is_wanted(settings))?,
@@ -185,6 +188,7 @@ struct Startup<'a> {
     settings: &'a Settings,
     runtime: &'a Runtime,
     signals: &'a mut StopSignals,
+    stage: &'a StageReport,
     data_dir: PathBuf,
     seeds: Seeds,
     own: Address,
@@ -271,7 +275,7 @@ impl Startup<'_> {
 
     /// Begins a cluster with a backup, or else without data.
     fn load(&mut self, address: &Address, has_secret: bool) -> Result<Node, Exit> {
-        if !loading::load(self.settings, &address.to_string(), self.signals)? {
+        if !self.stage.during(Stage::Loading, || loading::load(self.settings, &address.to_string(), self.signals))? {
             return self.open_new(None, has_secret, false);
         }
         self.own.clone_from(address);
@@ -323,7 +327,7 @@ impl Startup<'_> {
         let applicant =
             Applicant { state, address: self.own.clone(), is_host_configured, former, plan, voter_count, may_load };
         let enrollment = Enrollment::new(&self.data_dir, &self.credentials, &self.seeds, applicant);
-        let outcome = self.runtime.block_on(async {
+        let enrolling = async {
             let _listeners = enrollment.listen(&self.sockets).map_err(|error| failed(&error))?;
             self.signals.register().map_err(|error| failed(&error))?;
             tokio::select! {
@@ -333,7 +337,8 @@ impl Startup<'_> {
                     _ => failed(&error),
                 }),
             }
-        })?;
+        };
+        let outcome = self.stage.during(Stage::Enrolling, || self.runtime.block_on(enrolling))?;
         incoming::install(&self.data_dir).map_err(|error| failed(&error))?;
         Ok(outcome)
     }

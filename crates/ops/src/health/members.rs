@@ -84,7 +84,10 @@ pub(super) fn check_view(server: &Server, report: &mut Report) {
     // The replicas of a shard are unknown until its leader has reported, and incomplete during a split.
     let settled = shards.iter().flat_map(|view| &view.shards).filter(|shard| shard.parent.is_none());
     let counts = settled.map(|shard| shard.replicas.iter().filter(|replica| replica.votes).count());
-    if let Some(count @ ..3) = counts.chain([view.voter_count()]).filter(|count| 0 < *count).min() {
+    // No node can join a standby before its promotion.
+    if let Some(count @ ..3) = counts.chain([view.voter_count()]).filter(|count| 0 < *count).min()
+        && !server.process.site.is_standby()
+    {
         let replicas = counted(count as u64, "voting replica");
         let summary = format!("The cluster tolerates no failure of a node, because keys have only {replicas}.");
         report.add(Code::NoFaultTolerance, None, summary);

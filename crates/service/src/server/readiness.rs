@@ -3,6 +3,7 @@
 use crate::Server;
 use config::{SettingId, Settings};
 use node::cluster::{Cluster, ELECTION};
+use parking_lot::Mutex;
 use replication::Role;
 use std::time::Duration;
 
@@ -19,6 +20,41 @@ pub enum Health {
     Joining,
     /// The node itself is ready, but it lacks log from before its start, or its search indexes. A rolling restart must wait, too.
     CatchingUp,
+}
+
+/// What a server does before its data directory is open.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Stage {
+    /// It reads the directory.
+    #[default]
+    Opening,
+    /// It forms or joins a cluster.
+    Enrolling,
+    /// It loads the backup of `restore-from` or `standby-of`.
+    Loading,
+}
+
+/// The present [`Stage`], for the readiness probe.
+#[derive(Default)]
+pub struct StageReport(Mutex<Stage>);
+
+impl StageReport {
+    /// Reports `stage` while `work` runs.
+    pub fn during<T>(&self, stage: Stage, work: impl FnOnce() -> T) -> T {
+        let earlier = std::mem::replace(&mut *self.0.lock(), stage);
+        let result = work();
+        *self.0.lock() = earlier;
+        result
+    }
+
+    /// Why the server is not ready. The probe needs no password, so only the log names nodes and places.
+    pub fn health(&self) -> Health {
+        Health::NotReady(String::from(match *self.0.lock() {
+            Stage::Opening => "opening the data directory",
+            Stage::Enrolling => "waiting for the cluster; see the log",
+            Stage::Loading => "loading a backup, or waiting for one; see the log",
+        }))
+    }
 }
 
 /// After this much silence, a member counts as suspect. A leader hears from each member several times a second.
