@@ -218,6 +218,7 @@ def test_a_change_through_an_alias_is_reported_if_the_primary_hides_its_indexes(
     primary.list_error = NOPERM
     Link(replica, primary).apply("FT.CREATE i SCHEMA a TEXT; FT.ALIASADD alias i; FT.DROPINDEX alias")
     wait_for_finding(replica, FINDING)
+    assert replica.call("FT._LIST") == []
 
 
 NAMES = "wxyz"

@@ -65,7 +65,7 @@ pub(super) fn create(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 pub(super) fn alter(call: &mut Call<'_>) -> Result<Flow, Error> {
     let definition = find(call, call.arg(1))?.ok_or(UNKNOWN)?;
-    // Clients send this option to save time. In Redis, too, the new fields of a document are indexed at its next write.
+    // Clients send this option only to save time, because Redis indexes a document's new fields at its next write anyway.
     let schema = 2 + usize::from(call.is_word(2, "SKIPINITIALSCAN"));
     if !call.is_word(schema, "SCHEMA") || !call.is_word(schema + 1, "ADD") {
         return Err(Error::text("ERR FT.ALTER must be followed by the index and SCHEMA ADD"));

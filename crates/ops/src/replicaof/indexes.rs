@@ -12,6 +12,7 @@
 //! - A change is made before the offset after it is stored. So it may be repeated after a crash, which does no harm.
 //!
 //! Not done: the synonyms that exist at a full sync, and the aliases on a primary without FT.ALIASLIST. Nothing else shows those.
+//! A SWAPDB that the primary has run, but the stream has not reached, lets a copy put indexes into the wrong database.
 
 use super::batch::{Batch, printable, refused, run_own};
 use super::connection::Connection;
@@ -28,9 +29,10 @@ use wire::value::Value;
 /// The names of the indexes in a database.
 type Names = BTreeSet<Vec<u8>>;
 
-/// Logs why something is not copied.
-fn log_skipped(why: &str) {
+/// Logs why something is not copied. Returns false, for "not complete".
+fn skip(why: &str) -> bool {
     tracing::warn!("skipped a search definition of the primary: {}", UserData(why));
+    false
 }
 
 /// Runs a command that changes definitions. The inner error says why it was refused.
@@ -54,26 +56,27 @@ fn run(link: &PrimaryConnection<'_>, db: DbId, command: &[&[u8]]) -> Result<Resu
     }
 }
 
-/// Returns the reply of this server to a command that only reads.
-fn query_own(link: &PrimaryConnection<'_>, db: DbId, command: &[&[u8]]) -> Result<Value, Stop> {
-    link.query(db, command)?.map_err(|error| Stop::Broken(format!("cannot read the search indexes: {error}")))
-}
-
 /// The names in a reply to FT._LIST.
 fn names_in(list: &Value) -> Names {
     list.elements().iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect()
 }
 
-/// Repeats a command of the stream. Returns false if it was skipped.
+/// Repeats a command of the stream. Returns false if it was skipped, or may have had another result than on the primary.
 pub(super) fn repeat(link: &PrimaryConnection<'_>, db: DbId, change: Change, args: &Args<'_>) -> Result<bool, Stop> {
     let Some(command) = change.command(args) else {
-        log_skipped(&format!("Larder does not repeat {}", printable(args.at(0))));
-        return Ok(false);
+        return Ok(skip(&format!("Larder does not repeat {}", printable(args.at(0)))));
     };
-    let own = names_in(&query_own(link, db, &[b"FT._LIST"])?);
+    let own = match link.query(db, &[b"FT._LIST"])? {
+        Ok(list) => names_in(&list),
+        Err(why) => return Ok(skip(&why)),
+    };
     let (name, target) = (args.nth(1).unwrap_or_default(), args.nth(2).unwrap_or_default());
     let is_index = own.contains(name);
-    let copy_again = || copy_with(link, |source| source.copy_again(db, &own));
+    let copy_again = || match copy_with(link, |source| source.copy_again(db, &own))? {
+        Ok(is_complete) => Ok(is_complete),
+        // Without the primary's answer, the names most likely mean the same here.
+        Err(why) => run(link, db, &command).map(|_| skip(&why)),
+    };
     match change {
         Change::Create if is_index => _ = run(link, db, &[b"FT.DROPINDEX", name])?,
         Change::Create => _ = run(link, db, &[b"FT.ALIASDEL", name])?,
@@ -90,17 +93,14 @@ pub(super) fn repeat(link: &PrimaryConnection<'_>, db: DbId, change: Change, arg
         (Ok(()), _) | (Err(_), Change::DropAlias) => Ok(true),
         // Some of its fields may have been copied already.
         (Err(_), Change::Alter) => copy_again(),
-        (Err(why), _) => {
-            log_skipped(&why);
-            Ok(false)
-        }
+        (Err(why), _) => Ok(skip(&why)),
     }
 }
 
 /// Creates the indexes that the primary has now, after a full sync. `stream` is kept alive meanwhile.
 pub(super) fn copy_all(link: &PrimaryConnection<'_>, module: Module, stream: &mut Connection<'_>) -> Result<(), Stop> {
     let db_count = if module == Module::Valkey { DB_COUNT } else { 1 };
-    let is_complete = copy_with(link, |source| {
+    let copied = copy_with(link, |source| {
         for db in (0..db_count as u8).map(DbId) {
             if !source.select(db)? {
                 break;
@@ -112,27 +112,28 @@ pub(super) fn copy_all(link: &PrimaryConnection<'_>, module: Module, stream: &mu
         }
         Ok(())
     })?;
+    let is_complete = copied.unwrap_or_else(|why| skip(&why));
     if is_complete { Ok(()) } else { run_own(link, &[], |upstream| upstream.has_skipped_index = true) }
 }
 
-/// Connects to the primary, and runs `copy`. Returns false if something was skipped.
+/// Connects to the primary, and runs `copy`. Returns false if it has skipped an index. The inner error says why it has ended early.
 fn copy_with(
     link: &PrimaryConnection<'_>,
     copy: impl FnOnce(&mut Source<'_>) -> Result<(), Stop>,
-) -> Result<bool, Stop> {
+) -> Result<Result<bool, String>, Stop> {
     let upstream = link.upstream()?;
-    let copied = Connection::open_plain(link, &upstream.host, upstream.port).and_then(|connection| {
-        let mut source = Source { link, connection, is_complete: true };
-        copy(&mut source).map(|()| source.is_complete)
-    });
-    match copied {
-        Err(Stop::Broken(why) | Stop::Failed(why)) => {
-            link.ensure_current()?;
-            log_skipped(&why);
-            Ok(false)
+    let why = match Connection::open_plain(link, &upstream.host, upstream.port) {
+        Ok(connection) => {
+            let mut source = Source { link, connection, is_complete: true };
+            match copy(&mut source) {
+                Err(Stop::Failed(why)) => why,
+                copied => return copied.map(|()| Ok(source.is_complete)),
+            }
         }
-        copied => copied,
-    }
+        Err(Stop::Broken(why) | Stop::Failed(why)) => why,
+        Err(Stop::Canceled) => return Err(Stop::Canceled),
+    };
+    link.ensure_current().map(|()| Err(why))
 }
 
 /// The connection on which the primary's present definitions are read.
@@ -144,12 +145,17 @@ struct Source<'s> {
 }
 
 impl Source<'_> {
+    /// A failure of this connection ends only the copy. So it is no [`Stop::Broken`], which would interrupt the link.
+    fn ask(&mut self, command: &[&[u8]]) -> Result<Value, Stop> {
+        self.connection.query(command).map_err(|error| Stop::Failed(error.to_string()))
+    }
+
     /// Returns false if the primary has fewer databases.
     fn select(&mut self, db: DbId) -> Result<bool, Stop> {
         if db == DbId(0) {
             return Ok(true);
         }
-        match self.connection.query(&[b"SELECT", db.0.to_string().as_bytes()])? {
+        match self.ask(&[b"SELECT", db.0.to_string().as_bytes()])? {
             Value::Error(error) if error.starts_with(b"ERR ") => Ok(false),
             reply @ Value::Error(_) => Err(Stop::Failed(unexpected("SELECT", &reply))),
             _ => Ok(true),
@@ -157,7 +163,7 @@ impl Source<'_> {
     }
 
     fn list(&mut self) -> Result<Names, Stop> {
-        match self.connection.query(&[b"FT._LIST"])? {
+        match self.ask(&[b"FT._LIST"])? {
             list @ Value::Array(_) => Ok(names_in(&list)),
             reply => Err(Stop::Failed(unexpected("FT._LIST", &reply))),
         }
@@ -173,7 +179,8 @@ impl Source<'_> {
             run(self.link, db, &[b"FT.DROPINDEX", name])?.map_err(Stop::Failed)?;
         }
         for name in &listed {
-            let info = own.contains(name).then(|| query_own(self.link, db, &[b"FT.INFO", name])).transpose()?;
+            let info = own.contains(name).then(|| self.link.query(db, &[b"FT.INFO", name])).transpose()?;
+            let info = info.transpose().map_err(Stop::Failed)?;
             self.copy_index(db, name, info.as_ref().and_then(Description::of).as_ref())?;
         }
         Ok(())
@@ -181,20 +188,19 @@ impl Source<'_> {
 
     /// Copies an index with its aliases. `own` describes it, if it exists here.
     fn copy_index(&mut self, db: DbId, name: &[u8], own: Option<&Description>) -> Result<(), Stop> {
-        let info = self.connection.query(&[b"FT.INFO", name])?;
+        let info = self.ask(&[b"FT.INFO", name])?;
         let mut copied = match Description::of(&info).filter(|wanted| wanted.name() == name) {
             Some(wanted) => define(self.link, db, &wanted, own)?,
             None => Err(unexpected(&format!("FT.INFO {}", printable(name)), &info)),
         };
         if copied.is_ok() {
-            copied = add_aliases(self.link, db, name, &self.connection.query(&[b"FT.ALIASLIST", name])?)?;
+            copied = add_aliases(self.link, db, name, &self.ask(&[b"FT.ALIASLIST", name])?)?;
         }
         // The primary may just have dropped the index.
         if let Err(why) = copied
             && self.list()?.contains(name)
         {
-            log_skipped(&why);
-            self.is_complete = false;
+            self.is_complete = skip(&why);
         }
         Ok(())
     }
