@@ -150,6 +150,7 @@ pub struct Request {
     id: u64,
     is_answered: bool,
     parked: Option<ParkedAnswer>,
+    copy_promise: Option<budget::Promise>,
 }
 
 impl Request {
@@ -173,7 +174,10 @@ impl Request {
             requests.open.remove(&self.id);
             self.is_answered = true;
             self.parked = match answer {
-                Received::InMemory(body) => return Poll::Ready(Some(Ok(body))),
+                Received::InMemory(body, copy_promise) => {
+                    self.copy_promise = copy_promise;
+                    return Poll::Ready(Some(Ok(body)));
+                }
                 Received::Parked(parked) => Some(parked),
                 Received::Dropped => None,
             };
@@ -191,6 +195,11 @@ impl Request {
     /// The answer, if it has arrived while the process had no memory for it.
     pub fn take_parked(&mut self) -> Option<ParkedAnswer> {
         self.parked.take()
+    }
+
+    /// The memory for one copy of the answer, if that is large. Otherwise it is promised until the request is dropped.
+    pub fn take_copy_promise(&mut self) -> Option<budget::Promise> {
+        self.copy_promise.take()
     }
 
     /// Asks the other node to stop waiting.
@@ -226,7 +235,7 @@ impl Connection {
         let id = requests.last_id;
         requests.open.insert(id, Open::default());
         drop(requests);
-        Ok(Request { connection: self, id, is_answered: false, parked: None })
+        Ok(Request { connection: self, id, is_answered: false, parked: None, copy_promise: None })
     }
 
     async fn run(self: Arc<Self>, stream: Stream, parking_dir: PathBuf) {

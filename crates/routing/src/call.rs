@@ -238,6 +238,8 @@ pub struct Answer {
     pub replies: Vec<u8>,
     /// The term in which the leader has run the commands.
     pub term: Option<u64>,
+    /// The memory for one copy of large replies from another node. It is not encoded.
+    pub copy_promise: Option<Arc<budget::Promise>>,
 }
 
 /// Why a call has no answer.
@@ -493,7 +495,7 @@ impl Answer {
             return Err(Truncated);
         }
         let term = ends.last().and_then(|end| Reader::new(&bytes.split_off(*end)).u64().ok());
-        Ok(Answer { outcome: outcome.ok_or(Truncated)?, db, version, ends, replies: bytes, term })
+        Ok(Answer { outcome: outcome.ok_or(Truncated)?, db, version, ends, replies: bytes, term, copy_promise: None })
     }
 }
 
@@ -517,8 +519,14 @@ mod tests {
         let command = Call::read_command(&mut Reader::new(&read.commands), &mut ranges).unwrap();
         assert_eq!(ranges.args(command).iter().collect::<Vec<_>>(), [&b"set"[..], b"key", b""]);
         let (ends, replies) = (vec![5, 9], b"+OK\r\n:1\r\n".to_vec());
-        let answer =
-            Answer { outcome: Outcome::Ran, db: DbId(3), version: Some(Version(0)), ends, replies, term: None };
+        let answer = Answer {
+            outcome: Outcome::Ran,
+            db: DbId(3),
+            version: Some(Version(0)),
+            ends,
+            replies,
+            ..Answer::default()
+        };
         let read = Answer::decode(Answer { term: Some(4), ..answer.clone() }.encode(None), 0).unwrap();
         assert_eq!((read.term, &read.replies), (Some(4), &answer.replies));
         let bytes = answer.encode(None);

@@ -156,12 +156,16 @@ impl ShardManager {
                 Box::pin(self.await_answer(&coordinator.server, (call.shard, node), may_leave, &mut request, cancel));
             self.renewing((node, callee), call.shard, ticket, answer).await
         };
-        let bytes = match request.take_parked().filter(|_| !call.is_repeatable) {
-            Some(parked) => Box::pin(parked.load()).await.ok_or(Lost::Interrupted)?,
-            None => answered?,
+        let (bytes, copy_promise) = match request.take_parked().filter(|_| !call.is_repeatable) {
+            Some(parked) => {
+                let (bytes, copy_promise) = Box::pin(parked.load()).await.ok_or(Lost::Interrupted)?;
+                (bytes, Some(copy_promise))
+            }
+            None => (answered?, request.take_copy_promise()),
         };
         let start = if ticket.is_some() { self.horizons.take_from(call.shard, node, &bytes)? } else { 0 };
-        Answer::decode(bytes, start).map_err(|_| Lost::Interrupted)
+        let answer = Answer::decode(bytes, start).map_err(|_| Lost::Interrupted)?;
+        Ok(Answer { copy_promise: copy_promise.map(Arc::new), ..answer })
     }
 
     /// Sends a request to the leader of a shard. Returns `None` if it cannot be reached, or another node leads first.

@@ -143,7 +143,8 @@ impl Outgoing {
 
 /// The body of an answer.
 pub(super) enum Received {
-    InMemory(Vec<u8>),
+    /// A large one has the promise of memory for its copy.
+    InMemory(Vec<u8>, Option<budget::Promise>),
     Parked(ParkedAnswer),
     /// Neither the memory nor the disk had room for it.
     Dropped,
@@ -168,11 +169,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(super) async fn read_answers(&mut self, dir: &Path, mut each: impl FnMut(u64, Received)) -> io::Result<()> {
         let (bytes, id, _) = self.read_head().await?;
         if bytes <= budget::UNMEASURED_BYTES_MAX as u64 {
-            each(id, Received::InMemory(self.read_body(bytes).await?));
+            each(id, Received::InMemory(self.read_body(bytes).await?, None));
         } else {
             each(id, Box::pin(self.read_large_answer(bytes, dir)).await?);
         }
-        self.take_buffered(|id, _, body| each(id, Received::InMemory(body)));
+        self.take_buffered(|id, _, body| each(id, Received::InMemory(body, None)));
         Ok(())
     }
 
@@ -203,9 +204,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     async fn read_large_answer(&mut self, bytes: u64, dir: &Path) -> io::Result<Received> {
         let mut source = (&mut self.0).take(bytes);
-        let received = if let Some((mut body, _promise)) = parked::allocate(bytes as usize) {
+        let received = if let Some((mut body, promise)) = parked::allocate(bytes as usize) {
             while 0 < source.limit() && 0 < source.read_buf(&mut body).await? {}
-            Received::InMemory(body)
+            let promise = parked::promise_copy(&body, promise);
+            Received::InMemory(body, Some(promise))
         } else {
             ParkedAnswer::store(&mut source, dir).await?.map_or(Received::Dropped, Received::Parked)
         };
@@ -246,5 +248,25 @@ mod tests {
             }
             assert!(received == sent);
         }
+    }
+
+    #[tokio::test]
+    async fn an_answer_does_not_get_the_memory_for_the_copy_of_another() {
+        const BYTES: usize = 8 * budget::UNMEASURED_BYTES_MAX;
+        budget::on_large_allocation(|bytes, _| bytes < 3 * BYTES);
+        let dir = tempfile::tempdir().unwrap();
+        let body = vec![7; BYTES];
+        let receive = async || {
+            let mut reader = FrameReader::new(&body[..]);
+            reader.read_large_answer(BYTES as u64, dir.path()).await.unwrap()
+        };
+        let first = receive().await;
+        assert!(matches!(&first, Received::InMemory(read, _) if *read == body));
+        let Received::Parked(second) = receive().await else { panic!("the first answer is not copied yet") };
+        drop(first);
+        let second = second.load().await.unwrap();
+        assert!(second.0 == body);
+        assert!(budget::Promise::ask(2 * BYTES).is_none(), "the second answer is not copied yet");
+        assert!(budget::Promise::ask(BYTES).is_some(), "a body that is in memory is no longer promised");
     }
 }

@@ -27,6 +27,11 @@ pub(super) fn allocate(bytes: usize) -> Option<(Vec<u8>, Promise)> {
     body.try_reserve_exact(bytes).ok().map(|()| (body, promise))
 }
 
+/// Reduces the promise of [`allocate`] to the copy, once `body` is filled. A measurement shows the body from then on.
+pub(super) fn promise_copy(body: &[u8], _replaced: Promise) -> Promise {
+    Promise::keep(body.len())
+}
+
 /// The body of an answer, on disk.
 pub struct ParkedAnswer {
     file: Arc<File>,
@@ -55,8 +60,8 @@ impl ParkedAnswer {
         Ok(file.ok().map(|file| ParkedAnswer { file: Arc::new(file), bytes }))
     }
 
-    /// Waits for memory, and reads the body. Returns `None` if the disk fails, or if the wait is too long.
-    pub async fn load(self) -> Option<Vec<u8>> {
+    /// Waits for memory, and reads the body. The promise is for its copy. Returns `None` if the disk fails, or if the wait is too long.
+    pub async fn load(self) -> Option<(Vec<u8>, Promise)> {
         let deadline = Instant::now() + WAIT_MAX;
         while Instant::now() < deadline {
             let (file, bytes) = (Arc::clone(&self.file), self.bytes);
@@ -69,10 +74,12 @@ impl ParkedAnswer {
     }
 }
 
-fn read_if_room(mut file: &File, bytes: usize) -> Option<io::Result<Vec<u8>>> {
-    let (mut body, _promise) = allocate(bytes)?;
+fn read_if_room(mut file: &File, bytes: usize) -> Option<io::Result<(Vec<u8>, Promise)>> {
+    let (mut body, promise) = allocate(bytes)?;
     body.resize(bytes, 0);
-    Some(file.rewind().and_then(|()| file.read_exact(&mut body)).map(|()| body))
+    let read = file.rewind().and_then(|()| file.read_exact(&mut body));
+    let promise = promise_copy(&body, promise);
+    Some(read.map(|()| (body, promise)))
 }
 
 #[cfg(test)]
@@ -85,7 +92,7 @@ mod tests {
         let body: Vec<u8> = (0..=250).cycle().take(2 * PIECE_BYTES + 7).collect();
         let parked = ParkedAnswer::store(&body[..], dir.path()).await.unwrap().unwrap();
         assert_eq!(dir.path().read_dir().unwrap().count(), 0, "a crash leaves no file behind");
-        assert!(parked.load().await.unwrap() == body);
+        assert!(parked.load().await.unwrap().0 == body);
 
         let mut source = &body[..];
         assert!(ParkedAnswer::store(&mut source, &dir.path().join("missing")).await.unwrap().is_none());

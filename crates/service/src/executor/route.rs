@@ -109,13 +109,23 @@ pub(super) struct Dispatcher<'e> {
     was_revoked: bool,
     /// The call that may have decided the transaction of this dispatcher.
     decision: Option<SentWrite>,
+    /// The memory for copying the replies of the last calls to the output. The next call or flush gives it up, because a later
+    /// answer could otherwise wait for it in vain.
+    copy_promises: Vec<std::sync::Arc<budget::Promise>>,
 }
 
 impl Executor {
     /// The dispatcher for the connection that `transport` stands for.
     #[inline]
     pub(super) fn dispatcher<'e>(&'e mut self, transport: &'e mut dyn Transport) -> Dispatcher<'e> {
-        Dispatcher { executor: self, transport, since_ns: None, was_revoked: false, decision: None }
+        Dispatcher {
+            executor: self,
+            transport,
+            since_ns: None,
+            was_revoked: false,
+            decision: None,
+            copy_promises: Vec::new(),
+        }
     }
 
     /// Runs the collected commands, and appends their replies.
@@ -171,6 +181,7 @@ impl Executor {
 
 impl Dispatcher<'_> {
     fn reborrow(&mut self) -> Dispatcher<'_> {
+        self.copy_promises.clear();
         let since_ns = Some(self.waiting_since_ns());
         Dispatcher { since_ns, ..self.executor.dispatcher(self.transport) }
     }
@@ -182,6 +193,7 @@ impl Dispatcher<'_> {
 
     /// Sends the replies so far.
     fn flush(&mut self) -> BoxFuture<'_, Result<(), End>> {
+        self.copy_promises.clear();
         self.transport.flush(self.executor)
     }
 

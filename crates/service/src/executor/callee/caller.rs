@@ -106,7 +106,15 @@ impl<'c> Caller<'c> {
         // If the term changes during the call, a write counts as the earlier term's, and a WAIT as the later one's.
         let term =
             self.first_term.map(|first| if version.is_some() { first } else { executor.server.node.journal.term() });
-        Answer { outcome, db: session.db, version, ends: std::mem::take(&mut self.ends), replies, term }
+        Answer {
+            outcome,
+            db: session.db,
+            version,
+            ends: std::mem::take(&mut self.ends),
+            replies,
+            term,
+            copy_promise: None,
+        }
     }
 
     /// The answer of a call that has passed the gate.

@@ -291,6 +291,7 @@ impl Dispatcher<'_> {
         if let (false, [call]) = (may_block, calls) {
             return Ok(Ok(vec![self.call_one(call).await?]));
         }
+        self.copy_promises.clear();
         let since_ns = self.waiting_since_ns();
         if self.must_wait_out_pause(calls) {
             Box::pin(self.wait_out_pause()).await?;
@@ -355,6 +356,7 @@ impl Dispatcher<'_> {
 
     /// Makes a call that does not block.
     pub(super) async fn call_one(&mut self, call: &Call) -> Result<Called, End> {
+        self.copy_promises.clear();
         let (since_ns, calls) = (self.waiting_since_ns(), std::slice::from_ref(call));
         if self.must_wait_out_pause(calls) {
             Box::pin(self.wait_out_pause()).await?;
@@ -420,6 +422,11 @@ impl Dispatcher<'_> {
         Ok(())
     }
 
+    /// Keeps the memory for the copy of an answer beyond the answer, whose replies the caller takes out.
+    pub(super) fn keep_copy_promise(&mut self, called: &mut Called) {
+        self.copy_promises.extend(called.as_mut().ok().and_then(|(_, answer)| answer.copy_promise.take()));
+    }
+
     /// Notes that the outcome of the current command is unknown. Returns how the connection ends, unless it is in a pipeline.
     pub(super) fn uncertain(&mut self) -> End {
         self.executor.routing.get_or_insert_default().is_uncertain = true;
@@ -440,7 +447,8 @@ impl Dispatcher<'_> {
     }
 
     /// As [`attempt_of`]. A reply that comes in parts is appended here, and the returned one is empty.
-    pub(super) async fn conclude(&mut self, call: &Call, called: Called) -> Result<Attempt, End> {
+    pub(super) async fn conclude(&mut self, call: &Call, mut called: Called) -> Result<Attempt, End> {
+        self.keep_copy_promise(&mut called);
         let Ok((node, answer @ Answer { outcome: Outcome::Continues | Outcome::Closes, .. })) = called else {
             return attempt_of(called, if call.is_repeatable { Flags::READONLY } else { Flags::WRITE });
         };

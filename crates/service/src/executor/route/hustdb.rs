@@ -43,6 +43,8 @@ impl Dispatcher<'_> {
                 }
                 continue;
             };
+            // The merged reply asks for its own memory.
+            self.copy_promises.clear();
             // A shard ends its reply with the number of items that are still to be skipped.
             let mut items = into_elements(decode(&reply)?);
             let Some(offset) = items.pop().filter(|_| items.first() == Some(&HUSTDB_DONE)) else { return Ok(reply) };

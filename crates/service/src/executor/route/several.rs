@@ -243,6 +243,8 @@ impl Dispatcher<'_> {
                     }
                     continue;
                 };
+                // The merged reply asks for its own memory.
+                self.copy_promises.clear();
                 let Ok([returned, found]) = <[Value; 2]>::try_from(into_elements(decode(&reply)?)) else {
                     return Ok(reply);
                 };

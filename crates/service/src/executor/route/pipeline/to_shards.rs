@@ -159,7 +159,8 @@ impl Dispatcher<'_> {
         // A call whose outcome is unknown can count as a write, too.
         let follows_write = self.executor.follows_write();
         let (mut refused, mut uncertain, part_count) = (Vec::new(), Vec::new(), parts.len());
-        for (called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
+        for (mut called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
+            self.keep_copy_promise(&mut called);
             let is_too_large = called.as_ref().is_ok_and(|(_, answer)| answer.outcome == Outcome::TooLarge);
             if !store_replies(items, &part, called) {
                 uncertain.push(part);
