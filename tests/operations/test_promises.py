@@ -1,6 +1,7 @@
 """Programs and data of earlier releases keep working. The checks in tests/promises are frozen, standalone programs."""
 
 import os
+import runpy
 import sys
 
 import pytest
@@ -31,6 +32,12 @@ def run_promise(release: str, program: str, **variables: str) -> None:
 @pytest.mark.parametrize("release", [FIRST, "2f690ea", "fa9fc56", "eeda40f", "360ad26", "5a57bc0"])
 def test_the_promise_checks_pass(release, program):
     run_promise(release, program)
+
+
+@pytest.mark.serial
+def test_the_checks_of_the_first_release_get_no_port_twice():
+    free_ports = runpy.run_path(ROOT / "tests/promises/check.py")["free_ports"]
+    assert len({port for _ in range(500) for port in free_ports(2)}) == 1000
 
 
 @pytest.mark.long
