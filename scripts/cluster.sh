@@ -102,7 +102,8 @@ halt() {
 create() {
     local node=$1 member=$2 resp http cluster words
     mkdir -p "$dir/$node"
-    read -r resp http cluster < <(free_ports 3)
+    # Unlike a process substitution, this waits until the probes are closed.
+    read -r resp http cluster <<< "$(free_ports 3)"
     words="serve --port $resp --http-port $http --admin-port 0 --cluster-port $cluster ${flags[*]:-}"
     if [ -n "$member" ]; then
         words+=" --join 127.0.0.1:$(port_of "$member" cluster-port) --cluster-secret $(cat "$dir/$member/data/CLUSTER-SECRET")"

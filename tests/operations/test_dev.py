@@ -380,3 +380,16 @@ def test_the_script_starts_a_stopped_cluster(tmp_path):
         wait_until(lambda: call(ports[1], "GET", "key") == b"kept", ignore=OSError)
     finally:
         kill_all()
+
+
+@pytest.mark.long
+@pytest.mark.netns
+def test_the_script_waits_until_its_probes_have_released_the_ports(tmp_path):
+    """Python chooses the ports. Here it prints them a second before it exits, as it can on a busy machine."""
+    (tmp_path / "sitecustomize.py").write_text("import atexit, time\natexit.register(time.sleep, 1)\n")
+    variables = os.environ | {"LARDER": str(LARDER.resolve()), "PYTHONPATH": str(tmp_path), "PYTHONUNBUFFERED": "1"}
+    script = ROOT / "scripts/cluster.sh"
+    try:
+        assert "node=1" in run_program(script, "start", 1, "--dir", tmp_path, env=variables).stdout
+    finally:
+        run_program(script, "stop", "--dir", tmp_path, env=variables)
