@@ -1,6 +1,7 @@
 """A new leader finds more unacknowledged messages than one command lists, or than it has memory to copy."""
 
 import contextlib
+import resource
 import shlex
 
 import pytest
@@ -14,6 +15,7 @@ from tests.harness.paths import LARDER
 QUEUE = "q" * 250
 # The worker of a connection that could return.
 ABSENT = f"w\0amqp#{1 << 63}"
+LIMIT_BYTES = 256 << 20
 
 
 def fill(node, total):
@@ -30,11 +32,20 @@ def receive(wire, total):
         wire.wait(amqp.DELIVER)
 
 
+def lease_all(node, worker):
+    """Lifts `ulimit -d` meanwhile. It also counts the allocator's free pages, so the node could otherwise refuse the last leases."""
+    limits = resource.prlimit(node.process.pid, resource.RLIMIT_DATA, (resource.RLIM_INFINITY,) * 2)
+    with node.connect() as client:
+        while client.call("QLEN", QUEUE):
+            assert isinstance(client.call("AMQP", "TAKE", worker, 0, 1 << 20, QUEUE, 1000), list)
+    resource.prlimit(node.process.pid, resource.RLIMIT_DATA, limits)
+
+
 @pytest.fixture
 def small_cluster(start_cluster, tmp_path):
-    """Each node runs under a `ulimit -d` of 256 MiB."""
+    """Each node runs under a soft `ulimit -d`."""
     program = tmp_path / "small-larder"
-    program.write_text(f'#!/bin/sh\nexec prlimit --data={256 << 20} {shlex.quote(str(LARDER.resolve()))} "$@"\n')
+    program.write_text(f'#!/bin/sh\nexec prlimit --data={LIMIT_BYTES}: {shlex.quote(str(LARDER.resolve()))} "$@"\n')
     program.chmod(0o755)
     return start_cluster("--partitions 4", amqp=True, program=program)
 
@@ -69,9 +80,7 @@ def test_a_connection_keeps_several_pages_of_leases(start_cluster):
 def test_a_new_leader_requeues_more_leases_than_it_can_copy(small_cluster, worker):
     leader, successor, total = small_cluster.leader(), small_cluster.follower(), 250_000
     fill(leader, total)
-    with leader.connect() as client:
-        while client.call("QLEN", QUEUE):
-            assert isinstance(client.call("AMQP", "TAKE", worker, 0, 1 << 20, QUEUE, 1000), list)
+    lease_all(leader, worker)
     small_cluster.make_leader(successor)
     wait_until(lambda: successor.call("QLEN", QUEUE) == total, "all are requeued", timeout=120)
 
@@ -87,9 +96,7 @@ def test_a_connection_is_closed_if_its_deliveries_do_not_fit(small_cluster):
         worker = leader.call("AMQP", "LEASES", QUEUE, 1)[2]
         wire.call((20, 20), b"\0", (20, 21))  # channel.flow stops the deliveries.
         fill(leader, 200_000)
-        with leader.connect() as client:
-            while client.call("QLEN", QUEUE):
-                assert isinstance(client.call("AMQP", "TAKE", worker, 0, 1 << 20, QUEUE, 1000), list)
+        lease_all(leader, worker)
         small_cluster.make_leader(successor)
         assert b"no memory for its unacknowledged messages" in wire.wait(amqp.CLOSE)
     with open_channel(successor) as channel:
