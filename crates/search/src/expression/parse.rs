@@ -3,7 +3,7 @@
 use super::functions::Function;
 use super::{Expression, Operator};
 use crate::error::{Error, invalid};
-use crate::text::is_word_byte;
+use crate::text::{is_escapable, is_word_byte};
 use crate::value::Value;
 use base::number::parse_f64;
 
@@ -119,7 +119,7 @@ impl<'a> Parser<'a, '_> {
         let mut text = Vec::new();
         loop {
             let (byte, width) = match self.text[self.at..] {
-                [b'\\', escaped, ..] if !is_word_byte(escaped) => (escaped, 2),
+                [b'\\', escaped, ..] if is_escapable(escaped) => (escaped, 2),
                 [byte, ..] if is_wanted(byte) => (byte, 1),
                 _ => return text,
             };

@@ -6,14 +6,19 @@
 //! tokens   document ─► MARK | field, word, word …, MARK | field, word …
 //! ```
 //! The postings have no positions. A phrase is looked for in the tokens of the documents that have all its words.
+//! A joined word follows its parts, and has the position of the last one. Its frequency is 0, so that a pattern counts no text twice.
 
 use super::containers::{Renumbering, Slices, append, bytes_of};
 use super::terms::Terms;
 use crate::definition::{Definition, Field, FieldType, Flag, TextFields};
-use crate::text::each_word;
+use crate::text::{Reading, each_word};
 
 /// A token with this bit begins a value. Its other bits are the number of the field.
 const MARK: u32 = 1 << 31;
+/// A token with one of these bits belongs to only one [`Reading`]. The lower bits are its word.
+const SPLIT: u32 = 1 << 30;
+const JOINED: u32 = 1 << 29;
+const READINGS: u32 = SPLIT | JOINED;
 /// Frequencies count in such parts of 1, because the weight of a field need not be whole. Their sums are exact, so the order
 /// of the additions changes no score.
 pub(crate) const FREQUENCY_PARTS: f64 = 20.0;
@@ -82,16 +87,22 @@ impl Text {
         let posting = Posting { document, frequency_parts, fields: 1 << u32::from(number).min(SHARED_BIT) };
         self.tokens.extend_next(&[MARK | u32::from(number)]);
         if value.is_empty() && field.has(Flag::IndexEmpty) {
-            self.add_word(definition, b"", posting);
+            self.add_word(definition, b"", posting, Reading::Both);
         }
-        each_word(value, |word, _| {
+        each_word(value, |word, _, reading| {
             if !definition.stopwords.contains(word) {
-                self.add_word(definition, word, posting);
+                self.add_word(definition, word, posting, reading);
             }
         });
     }
 
-    fn add_word(&mut self, definition: &Definition, word: &[u8], posting: Posting) {
+    fn add_word(&mut self, definition: &Definition, word: &[u8], posting: Posting, reading: Reading) {
+        let (bits, frequency_parts) = match reading {
+            Reading::Both => (0, posting.frequency_parts),
+            Reading::Split => (SPLIT, posting.frequency_parts),
+            Reading::Joined => (JOINED, 0),
+        };
+        let posting = Posting { frequency_parts, ..posting };
         let known_count = self.words.count();
         let mut total_parts = posting.frequency_parts;
         let id = self.words.add(word, posting, |last| {
@@ -102,14 +113,14 @@ impl Text {
             }
             is_same
         });
-        assert!(id < MARK, "a partition has no memory for so many words");
+        assert!(id < JOINED, "a partition has no memory for so many words");
         if id == known_count
             && let stem = definition.language.indexed_stem(word)
             && *stem != *word
         {
             self.stems.add(&stem, id, |_| false);
         }
-        self.tokens.extend_next(&[id]);
+        self.tokens.extend_next(&[id | bits]);
         self.next_length.sum_parts = self.next_length.sum_parts.saturating_add(posting.frequency_parts.into());
         self.next_length.highest_parts = self.next_length.highest_parts.max(total_parts);
     }
@@ -161,12 +172,12 @@ impl Text {
                 position = position.saturating_add(if is_same_field { VALUE_GAP } else { 0 });
                 return None;
             }
-            position = position.saturating_add(1);
-            Some((*token, field?, position))
+            position = position.saturating_add((token & JOINED == 0).into());
+            Some((token & !READINGS, field?, position))
         })
     }
 
-    /// Whether one value in these fields of a document has these words in a row.
+    /// Whether one value in these fields of a document has these words in a row, in either reading.
     pub fn has_phrase(&self, document: u32, ids: &[u32], fields: TextFields) -> bool {
         let tokens = self.tokens.get(document as usize);
         let mut is_in_fields = false;
@@ -174,7 +185,11 @@ impl Text {
             if token & MARK != 0 {
                 is_in_fields = fields >> (token & !MARK) & 1 == 1;
             }
-            *token == ids[0] && is_in_fields && tokens[at..].starts_with(ids)
+            let begins_without = |other: u32| {
+                let read = tokens[at..].iter().filter(|token| *token & other == 0).map(|token| token & !READINGS);
+                token & other == 0 && read.take(ids.len()).eq(ids.iter().copied())
+            };
+            token & !READINGS == ids[0] && is_in_fields && (begins_without(JOINED) || begins_without(SPLIT))
         })
     }
 
@@ -184,7 +199,8 @@ impl Text {
         self.stems.compact(|word| words.of(word));
         self.tokens = self.tokens.selected(documents.kept());
         for token in self.tokens.items_mut().iter_mut().filter(|token| **token & MARK == 0) {
-            *token = words.of(*token).expect("a word of a live document has a posting");
+            let id = words.of(*token & !READINGS).expect("a word of a live document has a posting");
+            *token = id | *token & READINGS;
         }
         self.lengths = documents.kept().map(|document| self.lengths[document]).collect();
     }

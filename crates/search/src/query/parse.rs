@@ -13,7 +13,7 @@ use super::{Node, Options, Proximity, Query, Word};
 use crate::definition::{Definition, Field, Flag, TextFields};
 use crate::error::{Error, invalid};
 use crate::index::FieldFilter;
-use crate::text::{Pattern, each_word, lowercase};
+use crate::text::{Pattern, Reading, each_word, lowercase};
 use base::number::{parse_f64, parse_i64};
 
 /// The longest query. It has room for 20,000 IDs in a list of tags.
@@ -76,6 +76,15 @@ impl Query {
 
 fn joined(mut nodes: Vec<Node>, join: impl FnOnce(Vec<Node>) -> Node) -> Option<Node> {
     if nodes.len() < 2 { nodes.pop() } else { Some(join(nodes)) }
+}
+
+/// The joined reading of a word with line breaks. A word of nothing else keeps them, because the empty word has a meaning.
+fn as_indexed(word: &[u8]) -> Vec<u8> {
+    let mut word = lowercase(word);
+    if !word.iter().all(u8::is_ascii_control) {
+        word.retain(|byte| !byte.is_ascii_control() || *byte == b'\t');
+    }
+    word
 }
 
 impl Parser<'_> {
@@ -178,7 +187,7 @@ impl Parser<'_> {
         if has_leading_star && !self.scanner.is_at_word() && !self.scanner.rest().starts_with(b"$") {
             return Ok((Some(Node::All), false));
         }
-        let word = lowercase(&self.scanner.term()?);
+        let word = as_indexed(&self.scanner.term()?);
         match Pattern::affix(has_leading_star, word, self.scanner.take_adjacent("*")) {
             Pattern::Exact(word) if word.is_empty() => Ok((Some(self.empty_value()?), true)),
             Pattern::Exact(word) if self.is_stopword(&word) => Ok((None, true)),
@@ -216,7 +225,7 @@ impl Parser<'_> {
     fn fuzzy_word(&mut self) -> Parsed {
         let distance = (0..FUZZY_DISTANCE_MAX).take_while(|_| self.scanner.take("%")).count();
         self.scanner.skip_whitespace();
-        let word = lowercase(&self.scanner.term()?);
+        let word = as_indexed(&self.scanner.term()?);
         (0..distance).try_for_each(|_| self.scanner.expect("%"))?;
         Ok(Some(self.add_word(Pattern::Fuzzy(String::from_utf8_lossy(&word).chars().collect(), distance), None)))
     }
@@ -227,10 +236,12 @@ impl Parser<'_> {
             return self.empty_value().map(Some);
         }
         if 1 < self.scanner.dialect && self.scanner.take_adjacent("*") {
-            return Ok(Some(self.add_word(Pattern::Prefix(lowercase(&unescape(text))), None)));
+            return Ok(Some(self.add_word(Pattern::Prefix(as_indexed(&unescape(text))), None)));
         }
         let mut words = Vec::new();
-        each_word(text, |word, _| words.extend((!self.is_stopword(word)).then(|| word.to_vec())));
+        each_word(text, |word, _, reading| {
+            words.extend((reading != Reading::Joined && !self.is_stopword(word)).then(|| word.to_vec()));
+        });
         let first = self.query.words.len();
         for word in words {
             self.count_node()?;

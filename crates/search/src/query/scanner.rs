@@ -1,7 +1,7 @@
 //! Reads the text of a query: its words, its operators and its parameters.
 
 use crate::error::{Error, invalid, shown};
-use crate::text::is_word_byte;
+use crate::text::{is_escapable, is_word_byte};
 
 /// The bytes that have a meaning outside brackets. Other punctuation only separates words.
 const OPERATORS: &[u8] = b"(){}[]|-~@%*\"$:;";
@@ -22,7 +22,7 @@ pub(super) struct Scanner<'a> {
 pub(super) fn unescape(mut text: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(text.len());
     while !text.is_empty() {
-        let skipped = usize::from(matches!(text, [b'\\', escaped, ..] if !is_word_byte(*escaped)));
+        let skipped = usize::from(matches!(text, [b'\\', escaped, ..] if is_escapable(*escaped)));
         plain.push(text[skipped]);
         text = &text[skipped + 1..];
     }
@@ -83,7 +83,7 @@ impl<'a> Scanner<'a> {
 
     pub fn is_at_word(&self) -> bool {
         match self.rest() {
-            [b'\\', escaped, ..] => !is_word_byte(*escaped),
+            [b'\\', escaped, ..] => is_escapable(*escaped),
             rest => rest.first().is_some_and(|byte| is_word_byte(*byte)),
         }
     }
@@ -118,7 +118,7 @@ impl<'a> Scanner<'a> {
         let start = self.at;
         loop {
             match self.rest() {
-                [b'\\', escaped, ..] if !is_word_byte(*escaped) => self.at += 2,
+                [b'\\', escaped, ..] if is_escapable(*escaped) => self.at += 2,
                 [byte, ..] if !is_end(*byte) => self.at += 1,
                 _ => return &self.text[start..self.at],
             }

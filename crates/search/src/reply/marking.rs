@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::guard::Guard;
 use crate::query::{Node, Word};
 use crate::request::{Excerpts, Highlights, Listing, Marking, Request, Source};
-use crate::text::each_word;
+use crate::text::{Reading, each_word};
 use crate::value::Value;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -72,7 +72,7 @@ impl Marker<'_> {
         let excerpts = options_for(self.listing.excerpts.as_ref(), field);
         self.guard.spend(text.len() * (8 + self.words.len()))?;
         let mut tokens: Vec<Token> = Vec::new();
-        each_word(text, |word, place| {
+        each_word(text, |word, place, reading| {
             let stem = self.request.definition.language.indexed_stem(word);
             let is_match = |wanted: &&Word| {
                 let has_stem = |(own, filter): &(Vec<u8>, crate::index::FieldFilter)| {
@@ -81,7 +81,15 @@ impl Marker<'_> {
                 (wanted.filter.fields >> number & 1 == 1 && wanted.pattern.matches(word))
                     || wanted.stem.as_ref().is_some_and(has_stem)
             };
-            tokens.push((place, self.words.iter().any(is_match)));
+            let is_match = self.words.iter().any(is_match);
+            if reading != Reading::Joined {
+                return tokens.push((place, is_match));
+            }
+            let first = tokens.partition_point(|(part, _)| part.start < place.start);
+            if is_match && tokens[first..].iter().all(|(_, is_match)| !is_match) {
+                tokens.truncate(first);
+                tokens.push((place, true));
+            }
         });
         let tag_bytes = highlights.map_or(0, |tags| tags.open.len() + tags.close.len());
         let separator_bytes = excerpts.map_or(0, |excerpts| excerpts.separator.len());

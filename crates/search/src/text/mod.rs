@@ -6,4 +6,4 @@ mod words;
 
 pub(crate) use language::{Language, Stopwords};
 pub(crate) use pattern::Pattern;
-pub(crate) use words::{each_word, is_word_byte, lowercase, push_lowercase};
+pub(crate) use words::{Reading, each_word, is_escapable, is_word_byte, lowercase, push_lowercase};
