@@ -140,6 +140,40 @@ def test_swapdb_moves_only_the_definitions_before_it(replica, primary):
         assert client.pipeline([("FT._LIST",), ("SELECT", 1), ("FT._LIST",)]) == [[b"j"], b"OK", [b"i"]]
 
 
+def test_a_swapdb_during_a_full_sync_moves_the_indexes_once(replica, primary):
+    primary.indexes = {(0, "i"): info("i", fields="b"), (1, "i"): info("i"), (1, "j"): info("j")}
+    Link(replica, primary, "Vk-Search").apply("SWAPDB 0 1")
+    assert (replica.call("FT._LIST"), fields_of(replica, "i")) == ([b"i"], ("i", ["b"]))
+    with replica.connect() as client:
+        client.call("SELECT", 1)
+        assert (found(client, "i", "jam"), found(client, "j", "jam")) == ([b"doc:1"], [b"doc:1"])
+    assert FINDING not in findings(replica)
+
+
+@pytest.mark.parametrize("module", [None, "ft_index0"])
+def test_swapdb_asks_only_a_primary_with_indexes_in_several_databases(replica, primary, module):
+    link = Link(replica, primary, module)
+    primary.list_error = NOPERM
+    link.apply("SWAPDB 0 1")
+    link.apply("HSET doc:2 a x")
+    assert "FT._LIST" not in replica.log()
+
+
+@pytest.mark.parametrize(
+    ("error", "kind", "has_finding"), [(None, "TEXT", False), (NOPERM, "TEXT", True), (None, "GEOSHAPE", True)]
+)
+def test_swapdb_keeps_an_index_unless_it_is_known_to_differ(replica, primary, error, kind, has_finding):
+    link = Link(replica, primary, "Vk-Search")
+    primary.list_error, primary.indexes[1, "i"] = error, info("i", kind)
+    # A new index would lack the alias.
+    link.apply("FT.CREATE i PREFIX 1 doc: SCHEMA a TEXT SORTABLE; FT.ALIASADD alias i; SWAPDB 0 1")
+    with replica.connect() as client:
+        client.call("SELECT", 1)
+        assert found(client, "alias", "jam") == [b"doc:1"]
+    replica.restart()
+    wait_until(lambda: (FINDING in findings(replica)) == has_finding, "the finding is right")
+
+
 @pytest.mark.parametrize("command", ["FT.DROPINDEX i DD", "FT.DROP i"])
 def test_the_removal_of_documents_through_an_index_stops_the_link(replica, primary, command):
     link = Link(replica, primary)
@@ -224,41 +258,52 @@ def test_a_change_through_an_alias_is_reported_if_the_primary_hides_its_indexes(
 NAMES = "wxyz"
 
 
-def random_history():
-    """Yields commands, each with the state after it: the fields of each index, and the index of each alias."""
-    indexes, aliases = {}, {}
+def random_history(db_count):
+    """Yields commands, each with the databases after it: the fields of each index, and the index of each alias."""
+    databases = [({}, {})] * db_count
     for field in map("f{}".format, itertools.count()):
-        name, roll = random.choice(NAMES), random.random()
+        db, other = random.choices(range(db_count), k=2)
+        databases, name, roll = list(databases), random.choice(NAMES), random.random()
+        indexes, aliases = databases[db]
         index = aliases.get(name, name)
         if roll < 0.02:
-            command, indexes, aliases = "FLUSHALL", {}, {}
+            command, indexes, aliases = "FLUSHDB", {}, {}
+        elif db != other and random.random() < 0.3:
+            command, (indexes, aliases), databases[other] = f"SWAPDB {db} {other}", databases[other], databases[db]
         elif name not in indexes and indexes and roll < 0.4:
             target = random.choice(list(indexes))
             command, aliases = f"FT.ALIASUPDATE {name} {target}", aliases | {name: target}
         elif index not in indexes:
-            command, indexes = f"FT.CREATE {name} SCHEMA {field} TEXT", indexes | {name: [field]}
+            command, indexes = f"FT.CREATE {name} PREFIX 1 doc: SCHEMA {field} TEXT SORTABLE", indexes | {name: [field]}
         elif roll < 0.6:
-            command, indexes = f"FT.ALTER {name} SCHEMA ADD {field} TEXT", indexes | {index: [*indexes[index], field]}
+            command, indexes = (
+                f"FT.ALTER {name} SCHEMA ADD {field} TEXT SORTABLE",
+                indexes | {index: [*indexes[index], field]},
+            )
         elif name in aliases and roll < 0.8:
             command, aliases = f"FT.ALIASDEL {name}", {alias: to for alias, to in aliases.items() if alias != name}
         else:
             command, indexes = f"FT.DROPINDEX {name}", {own: kept for own, kept in indexes.items() if own != index}
             aliases = {alias: to for alias, to in aliases.items() if to != index}
-        yield command, indexes, aliases
+        databases[db] = indexes, aliases
+        yield f"SELECT {db}; {command}", databases
 
 
-class ChangingPrimary(ScriptedPrimary):
+class ChangingPrimary(SearchingPrimary):
     """Has run the commands of `history` up to `position`, and may run another before each reply."""
 
     history, position, is_busy = (), 0, False
 
     def answer(self, peer, args):
         self.position += self.is_busy and random.random() < 0.3
-        _, indexes, aliases = self.history[min(self.position, len(self.history) - 1)]
+        _, databases = self.history[min(self.position, len(self.history) - 1)]
+        if args[0] == b"SELECT" and len(databases) <= int(args[1]):
+            return b"-ERR DB index is out of range\r\n"
+        if not args[0].startswith(b"FT."):
+            return super().answer(peer, args)
+        indexes, aliases = databases[self._selected.get(peer, 0)]
         if args[0] == b"FT._LIST":
             return reply(list(indexes))
-        if args[0] not in (b"FT.INFO", b"FT.ALIASLIST"):
-            return b"+OK\r\n"
         index = aliases.get(args[1].decode(), args[1].decode())
         if index not in indexes:
             return b"-Unknown index name\r\n"
@@ -268,20 +313,24 @@ class ChangingPrimary(ScriptedPrimary):
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_busy", [False, True])
-def test_the_definitions_agree_however_far_the_primary_is_ahead(replica, is_busy):
+@pytest.mark.parametrize(("module", "db_count"), [("ft_index0", 1), ("Vk-Search", 3)])
+def test_the_definitions_agree_however_far_the_primary_is_ahead(replica, module, db_count, is_busy):
     for _ in range(150):
-        history, snapshot = list(itertools.islice(random_history(), 20)), random.randrange(19)
+        history, snapshot = list(itertools.islice(random_history(db_count), 20)), random.randrange(19)
         with ChangingPrimary() as primary:
             primary.history, primary.position, primary.is_busy = history, random.randrange(snapshot, 20), is_busy
-            link = Link(replica, primary, "ft_index0")
+            link = Link(replica, primary, module)
             for position in range(snapshot + 1, 20):
                 primary.position = max(primary.position, position + random.randrange(4))
                 link.apply(history[position][0])
-            _, indexes, aliases = history[-1]
-            wanted = {index: (index, sorted(fields)) for index, fields in indexes.items()}
-            wanted |= {alias: wanted[index] for alias, index in aliases.items()}
-            commands = [command for command, _, _ in history]
-            assert [fields_of(replica, name) for name in NAMES] == list(map(wanted.get, NAMES)), (snapshot, commands)
+            commands = [command for command, _ in history]
+            for db, (indexes, aliases) in enumerate(history[-1][1]):
+                wanted = {index: (index, sorted(fields)) for index, fields in indexes.items()}
+                wanted |= {alias: wanted[index] for alias, index in aliases.items()}
+                with replica.connect() as client:
+                    client.call("SELECT", db)
+                    copied = [fields_of(client, name) for name in NAMES]
+                assert copied == list(map(wanted.get, NAMES)), (db, snapshot, commands)
             # A busy primary can drop an index while it is read, and create it again before the replica asks why.
             assert is_busy or FINDING not in findings(replica), (snapshot, commands)
             assert replica.call("REPLICAOF", "NO", "ONE") == b"OK"

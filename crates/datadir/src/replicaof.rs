@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! row        configured:bytes [upstream]
-//! upstream   host:bytes port:varint flags:u8 [position [stale]]      flags: 1 may replace, 2 incomplete, 4 skipped an index, 8 marks are partial
+//! upstream   host:bytes port:varint flags:u8 [position [stale]]      flags: 1 may replace, 2 incomplete, 4 skipped an index, 8 marks are partial,
+//!                                                                    16 copied the indexes of all databases
 //! position   id:bytes offset:varint db:u8
 //! stale      count:varint [exact_offset:varint]
 //! ```
@@ -26,6 +27,7 @@ const MAY_REPLACE: u8 = 1;
 const INCOMPLETE: u8 = 2;
 const SKIPPED_INDEX: u8 = 4;
 const PARTIAL_MARKS: u8 = 8;
+const INDEXES_OF_ALL_DBS: u8 = 16;
 
 /// The contents of the row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,6 +53,8 @@ pub struct Upstream {
     pub position: Option<StreamPosition>,
     /// The primary has defined a search index.
     pub has_skipped_index: bool,
+    /// The last full sync has asked the primary for the search indexes of each database.
+    pub has_indexes_of_all_dbs: bool,
     /// The keys that may differ from the primary's.
     pub stale: StaleCount,
 }
@@ -103,6 +107,7 @@ impl Row {
             (upstream.is_incomplete, INCOMPLETE),
             (upstream.has_skipped_index, SKIPPED_INDEX),
             (upstream.stale.is_partial, PARTIAL_MARKS),
+            (upstream.has_indexes_of_all_dbs, INDEXES_OF_ALL_DBS),
         ];
         out.push(flags.iter().map(|(is_set, flag)| u8::from(*is_set) * flag).sum());
         if let Some(position) = &upstream.position {
@@ -137,7 +142,16 @@ impl Row {
         let is_partial = flags & PARTIAL_MARKS != 0;
         let stale = StaleCount { count: optional()?.unwrap_or(0), exact_offset: optional()?, is_partial };
         let has_skipped_index = flags & SKIPPED_INDEX != 0;
-        let upstream = Upstream { host, port, may_replace, is_incomplete, position, has_skipped_index, stale };
+        let upstream = Upstream {
+            host,
+            port,
+            may_replace,
+            is_incomplete,
+            position,
+            has_skipped_index,
+            has_indexes_of_all_dbs: flags & INDEXES_OF_ALL_DBS != 0,
+            stale,
+        };
         Ok(Row { configured, upstream: Some(upstream) })
     }
 }
@@ -166,6 +180,7 @@ mod tests {
             is_incomplete: false,
             position,
             has_skipped_index: false,
+            has_indexes_of_all_dbs: false,
             stale: StaleCount::default(),
         };
         let row = Row { configured: "h 7".to_owned(), upstream: Some(upstream) };
@@ -175,6 +190,9 @@ mod tests {
         let stale = StaleCount { count: 2, exact_offset: Some(9), is_partial: true };
         let row = Row { upstream: row.upstream.map(|old| Upstream { has_skipped_index: true, stale, ..old }), ..row };
         assert_eq!(row.encode(), b"\x03h 7\x01h\x07\x0d\x02id\xac\x02\x03\x02\x09");
+        assert_eq!(Row::decode(&row.encode()).as_ref(), Ok(&row));
+        let row = Row { upstream: row.upstream.map(|old| Upstream { has_indexes_of_all_dbs: true, ..old }), ..row };
+        assert_eq!(row.encode(), b"\x03h 7\x01h\x07\x1d\x02id\xac\x02\x03\x02\x09");
         assert_eq!(Row::decode(&row.encode()), Ok(row));
         assert_eq!(Row::decode(b"\0"), Ok(Row::default()));
         assert_eq!(Row::decode(&bytes[..bytes.len() - 1]), Err(Truncated));

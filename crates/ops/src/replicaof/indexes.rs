@@ -2,17 +2,17 @@
 //!
 //! The stream's commands are repeated. After a full sync, a second connection asks for the definitions with FT._LIST, FT.INFO and
 //! FT.ALIASLIST. Those may be newer than the snapshot, so a name in the stream may mean something else here than it did on the primary.
-//! Two rules make both sides agree once the stream has caught up:
+//! Three rules make both sides agree once the stream has caught up:
 //!
 //! - A new index replaces whatever has its name. Its further fields and its aliases follow in the stream.
 //! - Any other change is repeated only if it names an index, and not an alias. Otherwise the definitions are copied again.
+//! - If the primary has indexes in several databases, each database of a SWAPDB first gets those that the other one has there.
 //!
 //! Invariants:
 //! - A definition never stops the link. If it cannot be copied, it is skipped, and the finding `search-index-skipped` says so.
 //! - A change is made before the offset after it is stored. So it may be repeated after a crash, which does no harm.
 //!
 //! Not done: the synonyms that exist at a full sync, and the aliases on a primary without FT.ALIASLIST. Nothing else shows those.
-//! A SWAPDB that the primary has run, but the stream has not reached, lets a copy put indexes into the wrong database.
 
 use super::batch::{Batch, printable, refused, run_own};
 use super::connection::Connection;
@@ -72,7 +72,7 @@ pub(super) fn repeat(link: &PrimaryConnection<'_>, db: DbId, change: Change, arg
     };
     let (name, target) = (args.nth(1).unwrap_or_default(), args.nth(2).unwrap_or_default());
     let is_index = own.contains(name);
-    let copy_again = || match copy_with(link, |source| source.copy_again(db, &own))? {
+    let copy_again = || match copy_with(link, |source| source.copy_again(db, db))? {
         Ok(is_complete) => Ok(is_complete),
         // Without the primary's answer, the names most likely mean the same here.
         Err(why) => run(link, db, &command).map(|_| skip(&why)),
@@ -97,6 +97,18 @@ pub(super) fn repeat(link: &PrimaryConnection<'_>, db: DbId, change: Change, arg
     }
 }
 
+/// Must precede a SWAPDB of two databases. An earlier copy may have seen its result already, and the indexes would then move twice.
+/// Returns false if an index was skipped.
+pub(super) fn prepare_swap(link: &PrimaryConnection<'_>, one: DbId, other: DbId) -> Result<bool, Stop> {
+    // The swap fails then, and must leave the indexes as they are.
+    let is_refused = [one, other].into_iter().any(|db| link.server.database_kinds().is_detached(db));
+    if one == other || is_refused {
+        return Ok(true);
+    }
+    let copied = copy_with(link, |source| source.copy_again(one, other).and_then(|()| source.copy_again(other, one)))?;
+    Ok(copied.unwrap_or_else(|why| skip(&why)))
+}
+
 /// Creates the indexes that the primary has now, after a full sync. `stream` is kept alive meanwhile.
 pub(super) fn copy_all(link: &PrimaryConnection<'_>, module: Module, stream: &mut Connection<'_>) -> Result<(), Stop> {
     let db_count = if module == Module::Valkey { DB_COUNT } else { 1 };
@@ -107,7 +119,7 @@ pub(super) fn copy_all(link: &PrimaryConnection<'_>, module: Module, stream: &mu
             }
             for name in source.list()? {
                 stream.keep_alive();
-                source.copy_index(db, &name, None)?;
+                source.copy_index(db, &name)?;
             }
         }
         Ok(())
@@ -124,7 +136,7 @@ fn copy_with(
     let upstream = link.upstream()?;
     let why = match Connection::open_plain(link, &upstream.host, upstream.port) {
         Ok(connection) => {
-            let mut source = Source { link, connection, is_complete: true };
+            let mut source = Source { link, connection, selected: DbId(0), is_complete: true };
             match copy(&mut source) {
                 Err(Stop::Failed(why)) => why,
                 copied => return copied.map(|()| Ok(source.is_complete)),
@@ -140,6 +152,7 @@ fn copy_with(
 struct Source<'s> {
     link: &'s PrimaryConnection<'s>,
     connection: Connection<'s>,
+    selected: DbId,
     /// False once an index has been skipped.
     is_complete: bool,
 }
@@ -152,13 +165,16 @@ impl Source<'_> {
 
     /// Returns false if the primary has fewer databases.
     fn select(&mut self, db: DbId) -> Result<bool, Stop> {
-        if db == DbId(0) {
+        if db == self.selected {
             return Ok(true);
         }
         match self.ask(&[b"SELECT", db.0.to_string().as_bytes()])? {
             Value::Error(error) if error.starts_with(b"ERR ") => Ok(false),
             reply @ Value::Error(_) => Err(Stop::Failed(unexpected("SELECT", &reply))),
-            _ => Ok(true),
+            _ => {
+                self.selected = db;
+                Ok(true)
+            }
         }
     }
 
@@ -169,28 +185,23 @@ impl Source<'_> {
         }
     }
 
-    /// Drops those of the indexes `own` that the primary lacks, and adds the indexes, fields and aliases that are missing here.
-    fn copy_again(&mut self, db: DbId, own: &Names) -> Result<(), Stop> {
-        if !self.select(db)? {
-            return Err(Stop::Failed(format!("the primary refused to select database {}", db.0)));
+    /// Gives `db` the indexes of the primary's database `source`. Those that it has already keep their contents.
+    fn copy_again(&mut self, source: DbId, db: DbId) -> Result<(), Stop> {
+        if !self.select(source)? {
+            return Err(Stop::Failed(format!("the primary refused to select database {}", source.0)));
         }
-        let listed = self.list()?;
+        let (listed, own) = (self.list()?, names_in(&self.link.query(db, &[b"FT._LIST"])?.map_err(Stop::Failed)?));
         for name in own.difference(&listed) {
             run(self.link, db, &[b"FT.DROPINDEX", name])?.map_err(Stop::Failed)?;
         }
-        for name in &listed {
-            let info = own.contains(name).then(|| self.link.query(db, &[b"FT.INFO", name])).transpose()?;
-            let info = info.transpose().map_err(Stop::Failed)?;
-            self.copy_index(db, name, info.as_ref().and_then(Description::of).as_ref())?;
-        }
-        Ok(())
+        listed.iter().try_for_each(|name| self.copy_index(db, name))
     }
 
-    /// Copies an index with its aliases. `own` describes it, if it exists here.
-    fn copy_index(&mut self, db: DbId, name: &[u8], own: Option<&Description>) -> Result<(), Stop> {
+    /// Copies an index with its aliases.
+    fn copy_index(&mut self, db: DbId, name: &[u8]) -> Result<(), Stop> {
         let info = self.ask(&[b"FT.INFO", name])?;
         let mut copied = match Description::of(&info).filter(|wanted| wanted.name() == name) {
-            Some(wanted) => define(self.link, db, &wanted, own)?,
+            Some(wanted) => define(self.link, db, &wanted)?,
             None => Err(unexpected(&format!("FT.INFO {}", printable(name)), &info)),
         };
         if copied.is_ok() {
@@ -206,21 +217,28 @@ impl Source<'_> {
     }
 }
 
-/// Creates the index `wanted`, or adds the fields that `own` lacks.
-fn define(
-    link: &PrimaryConnection<'_>,
-    db: DbId,
-    wanted: &Description,
-    own: Option<&Description>,
-) -> Result<Result<(), String>, Stop> {
-    match own.map(|own| wanted.alter_command(own)) {
-        None => {
-            _ = run(link, db, &[b"FT.ALIASDEL", wanted.name()])?;
-            run(link, db, &wanted.create_command())
+/// Describes the index with this name here, unless the name is free or an alias.
+fn describe_own(link: &PrimaryConnection<'_>, db: DbId, name: &[u8]) -> Result<Option<Description>, Stop> {
+    Ok(link.query(db, &[b"FT.INFO", name])?.ok().as_ref().and_then(Description::of).filter(|own| own.name() == name))
+}
+
+/// Creates the index `wanted`. One with its name gets the missing fields, and is replaced only if it still differs.
+fn define(link: &PrimaryConnection<'_>, db: DbId, wanted: &Description) -> Result<Result<(), String>, Stop> {
+    let name = wanted.name();
+    if let Some(own) = describe_own(link, db, name)? {
+        let altered = wanted.alter_command(&own).map_or(Ok(Ok(())), |command| run(link, db, &command))?;
+        // The index from the stream is better than none.
+        let Some(definition) = wanted.definition() else {
+            return Ok(altered.and(Err(format!("Larder does not support the description of {}", printable(name)))));
+        };
+        let own = describe_own(link, db, name)?.as_ref().and_then(Description::definition);
+        if own.is_some_and(|own| own.is_equivalent(&definition)) {
+            return Ok(Ok(()));
         }
-        Some(Some(command)) => run(link, db, &command),
-        Some(None) => Ok(Ok(())),
+        _ = run(link, db, &[b"FT.DROPINDEX", name])?;
     }
+    _ = run(link, db, &[b"FT.ALIASDEL", name])?;
+    run(link, db, &wanted.create_command())
 }
 
 /// Adds the aliases of an index from the primary's reply to FT.ALIASLIST.

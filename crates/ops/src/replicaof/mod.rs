@@ -208,6 +208,7 @@ impl ReplicaOf {
                     may_replace,
                     is_incomplete,
                     has_skipped_index,
+                    has_indexes_of_all_dbs: kept.is_some_and(|kept| kept.has_indexes_of_all_dbs),
                     position,
                     stale,
                 })

@@ -87,7 +87,10 @@ pub(super) fn sync(
         indexes::copy_all(link, module, connection)?;
     }
     let mut write = link.write(Some(CATALOG_PARTITION), &mut spare)?;
-    link.store(&mut write.tx, |upstream| (upstream.is_incomplete, upstream.position) = (false, Some(position.clone())));
+    link.store(&mut write.tx, |upstream| {
+        (upstream.is_incomplete, upstream.position) = (false, Some(position.clone()));
+        upstream.has_indexes_of_all_dbs = notes.search_module == Some(Module::Valkey);
+    });
     link.settle(write.commit())?;
     link.await_members();
     link.report(|progress| {

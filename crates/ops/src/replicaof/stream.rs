@@ -166,11 +166,19 @@ impl<'a> Applier<'a> {
     /// The inner error says why the command cannot be applied.
     fn add_command(&mut self, args: &Args<'_>) -> Result<Result<(), String>, Stop> {
         let is = |name: &str| args.at(0).eq_ignore_ascii_case(name.as_bytes());
+        let db_at = |index| Some(DbId(args.nth(index).and_then(parse_u64).filter(|db| *db < DB_COUNT as u64)? as u8));
+        if is("swapdb")
+            && let (Some(one), Some(other)) = (db_at(1), db_at(2))
+            && self.link.upstream()?.has_indexes_of_all_dbs
+        {
+            self.apply_earlier()?;
+            self.has_skipped_index |= !indexes::prepare_swap(self.link, one, other)?;
+        }
         if is("select") {
-            let Some(number) = args.nth(1).and_then(parse_u64).filter(|number| *number < DB_COUNT as u64) else {
+            let Some(db) = db_at(1) else {
                 return Ok(Err(format!("Larder has databases 0 to {}", DB_COUNT - 1)));
             };
-            self.parsed.db = DbId(number as u8);
+            self.parsed.db = db;
         } else if is("multi") || is("exec") {
             self.is_in_multi = is("multi");
         } else if is("replconf") {

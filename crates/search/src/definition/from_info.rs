@@ -1,9 +1,9 @@
 //! Turns a reply to FT.INFO into the arguments of FT.CREATE or FT.ALTER.
 //!
-//! Deliberately not here: whether Larder supports them. An option that this file does not know is passed on, so that the parser
+//! An option that this file does not know is passed on, so that the parser
 //! refuses it by name.
 
-use super::Flag;
+use super::{Definition, Flag};
 use wire::value::Value;
 
 /// The attributes of a vector, as FT.INFO and FT.CREATE name them.
@@ -65,6 +65,11 @@ impl Description {
     pub fn create_command(&self) -> Vec<&[u8]> {
         let arguments = self.head.iter().chain(self.fields.iter().flatten()).map(Vec::as_slice);
         std::iter::once(&b"FT.CREATE"[..]).chain(arguments).collect()
+    }
+
+    /// `None` if Larder does not support it.
+    pub fn definition(&self) -> Option<Definition> {
+        Definition::parse(&self.create_command()[1..]).ok()
     }
 
     /// The command that adds the fields whose names `earlier` lacks. `None` if it has all.

@@ -59,6 +59,19 @@ pub(super) fn put_info(definition: &Definition, summary: &Summary, reply: &mut R
     Value::Map(info).encode(reply);
 }
 
+impl Definition {
+    /// Whether FT.INFO would show the same for both, however they were written.
+    pub fn is_equivalent(&self, other: &Definition) -> bool {
+        let describe = |definition: &Definition| {
+            let fields: Vec<_> = definition.fields.iter().map(|field| describe_field(field, Protocol::Resp2)).collect();
+            (describe_keys(definition), fields)
+        };
+        (self.name(), &self.options, self.stopwords.sorted())
+            == (other.name(), &other.options, other.stopwords.sorted())
+            && describe(self) == describe(other)
+    }
+}
+
 fn describe_keys(definition: &Definition) -> Pairs {
     let key_type = if definition.key_type() == KeyType::Json { "JSON" } else { "HASH" };
     let described = [
