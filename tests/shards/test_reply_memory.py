@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from tests.harness import Refused
+from tests.harness import Closed, Refused
 from tests.harness.cluster import Cluster
 from tests.harness.confined import HAS_NAMESPACES, confined_program, enforced
 from tests.harness.shards import key_in, shards_of, spread, stabilize
@@ -87,17 +87,22 @@ def test_a_transaction_across_shards_aborts_if_its_replies_do_not_fit_together(c
     assert popped == [[ELEMENT] * 150 if count else None for count in counts]
 
 
+def at_once(node, use, count=6):
+    """Returns the results of `use` for several connections, which also gets the number of each."""
+
+    def run(number):
+        with node.connect() as client:
+            assert client.call("SELECT", DB) == b"OK"
+            return use(client, number)
+
+    return run_threads(*(functools.partial(run, number) for number in range(count)))
+
+
 def test_no_reply_is_dropped_when_several_arrive_at_once(nodes, clients, keys):
     (near, far), lists = clients, [f"{{{keys[0]}}}{number}" for number in range(6)]
     for key in lists:
         fill(near, key, 500)
-
-    def pop(key):
-        with nodes[1].connect() as client:
-            assert client.call("SELECT", DB) == b"OK"
-            return client.call("LPOP", key, 500)
-
-    replies = run_threads(*(functools.partial(pop, key) for key in lists))
+    replies = at_once(nodes[1], lambda client, number: client.call("LPOP", lists[number], 500))
     assert not all(map(is_out_of_memory, replies))
     for key, reply in zip(lists, replies, strict=True):
         assert is_out_of_memory(reply) or reply == [ELEMENT] * 500
@@ -111,3 +116,57 @@ def test_a_pipeline_gets_the_replies_of_several_shards_that_do_not_fit_together(
         fill(near, key, 450)
     commands = [command for key in keys for command in (("INCR", f"{{{key}}}count"), ("LPOP", key, 450), ("LLEN", key))]
     assert far.pipeline(commands) == [1, [ELEMENT] * 450, 0] * len(keys)
+
+
+@pytest.mark.parametrize("is_transaction", [False, True])
+@pytest.mark.parametrize("counts", [(300, 120, 120), (150, 150, 150)])
+def test_clients_do_not_wait_for_each_other_with_a_part_of_their_replies(nodes, clients, keys, counts, is_transaction):
+    near, far = clients
+    lists = [[f"{{{key}}}{number}" for key in keys] for number in range(6)]
+    for own in lists:
+        for key, count in zip(own, counts, strict=True):
+            fill(near, key, count)
+
+    def pop(client, number):
+        commands = [("LPOP", key, 400) for key in lists[number]]
+        replies = (
+            client.pipeline([("MULTI",), *commands, ("EXEC",)])[-1] if is_transaction else client.pipeline(commands)
+        )
+        return [replies] * len(keys) if is_out_of_memory(replies) else replies
+
+    results = at_once(nodes[1], pop)
+    assert not all(is_out_of_memory(reply) for replies in results for reply in replies)
+    for own, replies in zip(lists, results, strict=True):
+        for key, count, reply in zip(own, counts, replies, strict=True):
+            assert is_out_of_memory(reply) or reply == [ELEMENT] * count
+            assert near.call("LLEN", key) == (count if is_out_of_memory(reply) else 0)
+    assert far.call("PING") == b"PONG"
+
+
+@pytest.mark.parametrize("count", [50, 100])
+@pytest.mark.parametrize("verb", ["MGET", "SUNION", "MULTI", "KEYS"])
+def test_the_merged_replies_of_several_clients_stay_within_the_limit(nodes, clients, keys, verb, count):
+    (near, far), values = clients, [b"%d" % number + ELEMENT * count for number in range(len(keys))]
+    for key, value in zip(keys, values, strict=True):
+        write = {"SUNION": ("SADD", key, value), "KEYS": ("SET", b"{%s}%s" % (key.encode(), value), 1)}
+        assert not isinstance(near.call(*write.get(verb, ("SET", key, value))), Refused)
+    reads = {"MULTI": [("MULTI",), *(("GET", key) for key in keys), ("EXEC",)], "KEYS": [("KEYS", "*")]}
+    commands = reads.get(verb, [(verb, *keys)])
+    wanted = sorted(near.pipeline(commands)[-1])
+    assert len(wanted) == len(keys)
+
+    def read(client, _):
+        try:
+            reply = client.pipeline(commands)[-1]
+        except Closed:
+            return "closed"
+        assert is_out_of_memory(reply) or sorted(reply) == wanted
+        return "answered"
+
+    def evicted_count():
+        return int(far.call("INFO", "stats").partition(b"evicted_clients:")[2].split()[0])
+
+    before = evicted_count()
+    outcomes = [outcome for _ in range(3) for outcome in at_once(nodes[1], read, count=10)]
+    assert outcomes.count("closed") <= evicted_count() - before, "only `maxmemory-clients` closes a connection"
+    assert sorted(far.pipeline(commands)[-1]) == wanted, "one client gets its reply"

@@ -11,6 +11,13 @@ pub(super) fn decode(reply: &[u8]) -> Result<Value, End> {
     }
 }
 
+/// About the size of a value when it is encoded. It is no less for strings and lists of them.
+pub(super) fn expected_bytes(value: &Value) -> usize {
+    let bulk_bytes = |bytes: usize| bytes + bytes.checked_ilog10().unwrap_or(0) as usize + "$0\r\n\r\n".len();
+    let own_bytes = bulk_bytes(value.as_bytes().map_or(0, <[u8]>::len));
+    value.elements().iter().map(expected_bytes).sum::<usize>() + own_bytes + value.elements().len().min(16)
+}
+
 /// The size of the first reply, at any depth of nesting. `None` if it is incomplete.
 pub(in crate::executor) fn reply_bytes(replies: &[u8]) -> Option<usize> {
     let mut bytes = 0;
@@ -40,6 +47,15 @@ pub(super) fn after_head(array: &[u8]) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_of_strings_does_not_outgrow_its_expected_size() {
+        for (count, bytes) in [(0, 0), (1, 9), (10, 10), (1000, 0), (3, 100_000)] {
+            let (value, mut out) = (Value::Array(vec![Value::Bulk(vec![0; bytes]); count]), Vec::new());
+            value.encode(&mut wire::reply::Reply::new(&mut out, wire::reply::Protocol::Resp2));
+            assert!((out.len()..out.len() + 32).contains(&expected_bytes(&value)), "{count} of {bytes} bytes");
+        }
+    }
 
     #[test]
     fn a_reply_ends_after_its_nested_elements() {

@@ -4,8 +4,8 @@
 //! covered exactly once.
 
 use super::Dispatcher;
-use super::calls::{Attempt, Retries, attempt_of};
-use super::replies::decode;
+use super::calls::{Attempt, Retries, attempt_of, only_reads};
+use super::replies::{decode, expected_bytes};
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
@@ -29,7 +29,8 @@ const OPTIONAL_WAIT_MAX: Duration = Duration::from_millis(300);
 
 impl Dispatcher<'_> {
     pub(super) fn encode(&self, value: &Value) -> Vec<u8> {
-        let mut out = Vec::new();
+        // Growing would copy a large reply once more than its memory was promised for.
+        let mut out = Vec::with_capacity(expected_bytes(value));
         value.encode(&mut Reply::new(&mut out, self.executor.session.protocol));
         out
     }
@@ -113,7 +114,8 @@ impl Dispatcher<'_> {
                 Err(how) => return Ok(Err(self.unblocked_reply(how))),
             };
             let mut refused = Vec::new();
-            for (called, (shard, share)) in called.into_iter().zip(open) {
+            for (mut called, (shard, share)) in called.into_iter().zip(open) {
+                self.keep_copy_promise(&mut called);
                 if let (true, Ok((leader, answer)), Some(written)) = (is_wait, &called, self.written_shards())
                     && answer.outcome == Outcome::Ran
                     && written.may_be_lost(shard, (*leader, answer.term))
@@ -143,6 +145,9 @@ impl Dispatcher<'_> {
             if refused.is_empty() {
                 break;
             }
+            if self.gives_up_large_replies(flags) {
+                (covered, values, missing, sources) = Default::default();
+            }
             retries.pause(self.executor).await?;
         }
         if let Some((_, error)) = missing.first().filter(|_| !is_optional || values.is_empty()) {
@@ -160,6 +165,11 @@ impl Dispatcher<'_> {
             return Ok(Err(self.error_reply(args, &engine::refuse!("{}{others}{rest}", error.reply()))));
         }
         Ok(Ok((values, sources)))
+    }
+
+    /// Whether a command that must ask a shard again drops its replies, and asks all again. That shard's answer may lack their memory.
+    fn gives_up_large_replies(&mut self, flags: Flags) -> bool {
+        !std::mem::take(&mut self.copy_promises).is_empty() && only_reads(flags)
     }
 
     /// Takes a shard's reply to WAIT or WAITAOF. Writes that a majority has no longer depend on their leader.
@@ -202,7 +212,8 @@ impl Dispatcher<'_> {
                 self.call_with(*shard, resolved, division.args_of(part).into_iter())
             };
             let calls: Vec<Call> = parts.iter().map(call).collect();
-            for (called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
+            for (mut called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
+                self.keep_copy_promise(&mut called);
                 match attempt_of(called, spec.flags)? {
                     Attempt::Replied(reply) => division.add_reply(part, decode(&reply)?),
                     Attempt::Again | Attempt::Strayed => match retries.exhausted(self.executor, shard) {
@@ -213,6 +224,9 @@ impl Dispatcher<'_> {
             }
             if division.is_done() {
                 return Ok(self.encode(&division.into_reply()));
+            }
+            if self.gives_up_large_replies(spec.flags) {
+                division = Division::new(spec, *args).map_err(|_| End::Io)?;
             }
             retries.pause(self.executor).await?;
         }

@@ -19,12 +19,15 @@ use sharding::ShardMap;
 use sharding::transactions::{self, Coordinator, Id, Kind, Network, Request, Status};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::sync::{Mutex, MutexGuard};
 use wire::args::Args;
 
 /// Why an attempt has no replies.
 pub(super) enum Failed {
     /// A key was in use. The next attempt waits for its locks.
     Conflict,
+    /// Its replies are large, and another transaction has the turn for such replies. The next attempt waits for the turn.
+    Crowded,
     /// A script without keys has used one. The next attempt runs it on copies.
     Strayed,
     /// This shard has lost its lock.
@@ -36,6 +39,12 @@ pub(super) enum Failed {
     Closed(End),
     Final(Ended),
 }
+
+/// A transaction keeps the replies of one shard while it waits for memory for those of the next. If several did that with large
+/// replies, they could wait for each other. So only the one that has this lock does.
+pub(super) static LARGE_REPLIES: Mutex<()> = Mutex::const_new(());
+
+pub(super) type Turn = MutexGuard<'static, ()>;
 
 /// The work of one shard, and its last answer.
 #[derive(Default)]
@@ -49,6 +58,8 @@ pub(super) struct Part {
     pub(super) writes: bool,
     watch: Watch,
     replies: Vec<Vec<u8>>,
+    /// The memory for merging them with those of other shards, if they are large.
+    pub(super) copy_promise: Option<Arc<budget::Promise>>,
     /// The size of the replies that `Apply` will return.
     prepared_bytes: usize,
     /// The number and the payload of the receipt.
@@ -78,6 +89,8 @@ pub(super) struct Attempt<'a> {
     pub(super) level_error: Option<Vec<u8>>,
     /// The size of the replies for which this node had memory when it sent `Prepare`.
     reply_bytes_max: Option<usize>,
+    /// See [`LARGE_REPLIES`].
+    pub(super) turn: Option<Turn>,
     lease_ms: u64,
     pub(super) copied_bytes: u64,
     /// Its value when the last requests were sent.
@@ -101,6 +114,7 @@ impl<'a> Attempt<'a> {
             takes: false,
             level_error: None,
             reply_bytes_max: None,
+            turn: None,
             lease_ms,
             copied_bytes: 0,
             asked_copied_bytes: 0,
@@ -324,6 +338,15 @@ impl<'a> Attempt<'a> {
         self.parts.values().fold(0, |bytes, part| part.prepared_bytes.saturating_add(bytes))
     }
 
+    /// Returns false if a prepared shard has large replies, and [`LARGE_REPLIES`] is locked by another transaction.
+    fn takes_turn(&mut self, shard: u32) -> bool {
+        let is_large = budget::UNMEASURED_BYTES_MAX < self.prepared_bytes() || self.part(shard).copy_promise.is_some();
+        if is_large && self.turn.is_none() {
+            self.turn = LARGE_REPLIES.try_lock().ok();
+        }
+        !is_large || self.turn.is_some()
+    }
+
     fn store(&mut self, shard: u32, kind: Kind, called: Called) -> Status {
         let answer = match called {
             Ok((_, answer)) => answer,
@@ -346,6 +369,7 @@ impl<'a> Attempt<'a> {
                 if !ends.is_empty() {
                     let reply = |end: &usize| answer.replies[std::mem::replace(&mut start, *end)..*end].to_vec();
                     self.part(shard).replies = ends.iter().map(reply).collect();
+                    self.part(shard).copy_promise = answer.copy_promise;
                 }
                 return self.store_receipt(shard, kind, receipt);
             }
@@ -370,6 +394,10 @@ impl<'a> Attempt<'a> {
                 let bytes_max = self.reply_bytes_max.unwrap_or(usize::MAX).max(budget::UNMEASURED_BYTES_MAX);
                 if bytes_max < self.prepared_bytes() {
                     self.failed.get_or_insert(Failed::Final(Ended::Refused(engine::room::EXHAUSTED)));
+                    return Status::Refused;
+                }
+                if !self.takes_turn(shard) {
+                    self.failed.get_or_insert(Failed::Crowded);
                     return Status::Refused;
                 }
             }

@@ -14,7 +14,7 @@ mod copies;
 mod parts;
 mod probes;
 
-use self::attempt::{Attempt, Failed};
+use self::attempt::{Attempt, Failed, LARGE_REPLIES};
 use super::calls::{COPY_COUNT, Retries};
 use super::transaction::{Reach, RemoteWatch};
 use crate::executor::calls::ranges_of;
@@ -40,6 +40,8 @@ use wire::reply::Reply;
 /// How long locks outlast a coordinator that has failed. An attempt that takes longer is repeated with twice the time.
 const LEASE_MS_MIN: u64 = 2000;
 const LEASE_MS_MAX: u64 = 1 << 20;
+
+const ARRAY_HEAD_BYTES_MAX: usize = 24;
 
 const REPLY_LOST: &str =
     "UNCERTAIN the transaction is committed, but the reply to this command was lost with the leader of its shard";
@@ -174,6 +176,7 @@ impl Dispatcher<'_> {
         let mut out = Vec::new();
         match self.run_transaction(Job { db, reach, method, commands: &commands, effects: &[], watch }).await? {
             Ended::Committed(replies) => {
+                out.reserve(replies.iter().flatten().map(Vec::len).sum::<usize>() + ARRAY_HEAD_BYTES_MAX);
                 let mut array = Reply::new(&mut out, self.executor.session.protocol);
                 array.array(replies.len());
                 for reply in replies {
@@ -224,15 +227,16 @@ impl Dispatcher<'_> {
 
     async fn run_attempts(&mut self, mut job: Job<'_>, is_of_worker: bool) -> Result<Ended, End> {
         let (mut retries, mut lease_ms, mut is_first) = (Retries::new(self.executor), LEASE_MS_MIN, true);
-        let mut script_slots = BTreeSet::new();
+        let (mut script_slots, mut needs_turn) = (BTreeSet::new(), false);
         let writes = !job.effects.is_empty() || job.commands.iter().any(|(resolved, _)| resolved.spec.flags.is_held());
         loop {
             if writes {
                 self.wait_out_pause().await?;
             }
+            let turn = if needs_turn { Some(Box::pin(LARGE_REPLIES.lock()).await) } else { None };
             let begun = tokio::time::Instant::now();
             let mut attempt = Attempt::new(self.reborrow(), job.db, lease_ms);
-            attempt.is_of_worker = is_of_worker;
+            (attempt.is_of_worker, attempt.turn) = (is_of_worker, turn);
             if job.reach != Reach::Slots {
                 // A script may have strayed in the last attempt, or a detached database may have been spread since.
                 match job.reach.method_of(job.commands, job.db, attempt.map.kinds()) {
@@ -252,12 +256,20 @@ impl Dispatcher<'_> {
                 Method::Copies => attempt.run_on_copies(job.commands, &mut script_slots).await,
                 Method::Probes => attempt.run_probes(&job.commands[0], is_first).await,
             };
+            let promises = attempt.parts.values_mut().filter_map(|part| part.copy_promise.take());
+            let (promises, level_error) = (promises.filter(|_| ran.is_ok()).collect(), attempt.level_error.take());
+            drop(attempt);
+            self.copy_promises = promises;
             let shard = match ran {
-                Ok(ended) => return Ok(attempt.level_error.map_or(ended, Ended::BelowLevel)),
+                Ok(ended) => return Ok(level_error.map_or(ended, Ended::BelowLevel)),
                 Err(Failed::Final(ended)) => return Ok(ended),
                 Err(Failed::Closed(end)) => return Err(end),
                 Err(Failed::Unknown) => return Err(self.uncertain()),
                 Err(Failed::Conflict) => None,
+                Err(Failed::Crowded) => {
+                    needs_turn = true;
+                    None
+                }
                 Err(Failed::Strayed) => {
                     job.reach = Reach::Strayed;
                     None

@@ -20,6 +20,9 @@ use wire::args::Ranges;
 const FLUSH_BYTES: usize = 256 << 10;
 /// While this many bytes of replies wait for an earlier one, only the shard of that one is asked.
 const EARLY_BYTES_MAX: usize = 4 << 20;
+/// Replies that may have to wait for others get this part of the memory. Several clients could otherwise fill it with them, and
+/// each would wait in vain for memory for its next reply. A larger reply is asked for again when it is the next one.
+const EARLY_MEMORY_DIVISOR: usize = 16;
 
 impl Item {
     /// Reads its arguments into `ranges`, and returns the bytes to which they refer.
@@ -134,6 +137,10 @@ impl Dispatcher<'_> {
             item.reply = reply.map(Bytes::from);
             return Ok(item.reply.is_some());
         }
+        let has_gap = |part: &[usize]| {
+            items[..part[part.len() - 1]].iter().filter(|item| item.reply.is_none()).count() + 1 != part.len()
+        };
+        let may_be_early = 1 < parts.len() || has_gap(&parts[0].1);
         let call = |(shard, part): &(u32, Vec<usize>)| {
             assert!(
                 part.iter().all(|index| items[*index].reply.is_none()),
@@ -141,9 +148,12 @@ impl Dispatcher<'_> {
             );
             let mut call = self.new_call(*shard, items[part[0]].resolved.spec.flags);
             call.is_quick = self.executor.is_resident();
+            call.shares_reply_memory = may_be_early;
+            // A script that has published cannot be asked again.
+            let is_limited = may_be_early && part.iter().all(|index| is_quick(items[*index].resolved.spec));
             // All answers of a round are in memory at once.
-            call.shares_reply_memory = 1 < parts.len();
-            call.reply_bytes_max = call.reply_bytes_max.map(|bytes| bytes / parts.len());
+            let divisor = parts.len() * if is_limited { EARLY_MEMORY_DIVISOR } else { 1 };
+            call.reply_bytes_max = call.reply_bytes_max.map(|bytes| bytes / divisor);
             for item in part.iter().map(|index| &items[*index]) {
                 call.reads_anywhere &=
                     self.executor.session.needs(item.resolved.spec.flags) == keyspace::Needs::AnyNode;
