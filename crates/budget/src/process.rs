@@ -97,6 +97,14 @@ impl Promise {
         MEASURE.get().is_none_or(|measure| raise_promise(promise.0, bytes, 0, measure)).then_some(promise)
     }
 
+    /// As [`Promise::ask`], but does not wait for other promises to end.
+    pub fn ask_now(bytes: usize) -> Option<Promise> {
+        let promise = Promise::keep(0);
+        // With its turns used up, it never waits.
+        GRANTS.lock().insert(promise.0, Grant { waited_turns: TURNS_MAX, ..Grant::default() });
+        MEASURE.get().is_none_or(|measure| raise_promise(promise.0, bytes, 0, measure)).then_some(promise)
+    }
+
     /// Keeps `bytes` that the running command has been granted, for work that follows it.
     pub fn keep(bytes: usize) -> Promise {
         Promise(begin_promise(bytes))

@@ -20,9 +20,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Longer than a client may leave the reply to a write unread while the connections exceed their memory.
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// An empty buffer for an answer of this size, if the process has memory for it and its copy. That may wait for other commands.
+/// An empty buffer for an answer of this size, if the process has memory for it and its copy.
+///
+/// It does not wait for other promises. Their owners may need the answers that follow this one on the connection.
 pub(super) fn allocate(bytes: usize) -> Option<(Vec<u8>, Promise)> {
-    let promise = Promise::ask(bytes.saturating_mul(COPY_COUNT))?;
+    let promise = Promise::ask_now(bytes.saturating_mul(COPY_COUNT))?;
     let mut body = Vec::new();
     body.try_reserve_exact(bytes).ok().map(|()| (body, promise))
 }
