@@ -239,9 +239,12 @@ def fields_of(server, index):
 def test_changes_through_an_alias_that_the_primary_cannot_list_are_copied(replica, primary):
     primary.indexes[0, "i"], primary.aliases["i"] = info("i"), b"-ERR unknown command 'FT.ALIASLIST'\r\n"
     link = Link(replica, primary, "ft_index0")
+    link.apply("FT.ALIASADD known i")
     primary.indexes[0, "i"] = info("i", fields="ab")
+    # Redis also shows options that were not written.
+    primary.indexes[0, "i"][-1][0] += ["UNF"]
     link.apply("FT.ALTER alias SCHEMA ADD b TEXT")
-    assert fields_of(replica, "i") == ("i", ["a", "b"])
+    assert fields_of(replica, "known") == ("i", ["a", "b"])
     primary.indexes = {}
     link.apply("FT.DROPINDEX alias")
     assert replica.call("FT._LIST") == []
@@ -341,6 +344,55 @@ def test_each_database_of_valkey_has_its_own_indexes(replica, primary):
     Link(replica, primary, "Vk-Search")
     with replica.connect() as client:
         assert client.pipeline([("FT._LIST",), ("SELECT", 3), ("FT._LIST",)]) == [[], b"OK", [b"i"]]
+
+
+def valkey_info(**options):
+    """Returns a reply to FT.INFO in the format of valkey-search."""
+
+    def field(name, kind, *more):
+        return ["identifier", name, "attribute", name, "user_indexed_memory", b":9\r\n", "type", kind, *more]
+
+    algorithm = ["name", "HNSW", "m", b":8\r\n", "ef_construction", b":100\r\n", "ef_runtime", b":10\r\n"]
+    space = ["capacity", b":10240\r\n", "dimensions", b":2\r\n", "distance_metric", "L2", "size", "1"]
+    attributes = [
+        field("a", "TEXT", "WITH_SUFFIX_TRIE", "0", "NO_STEM", "1", "WEIGHT", "2", "SORTABLE", "0", "UNF", "0"),
+        field("n", "NUMERIC", "size", "1", "SORTABLE", "1"),
+        field("t", "TAG", "SEPARATOR", "|", "CASESENSITIVE", "1", "size", "1"),
+        field("v", "VECTOR", "index", [*space, "data_type", "FLOAT32", "algorithm", algorithm]),
+    ]
+    definition = ["key_type", "HASH", "prefixes", ["doc:"], "default_score", "1", "score_field", ""]
+    words = {"punctuation": ",.<>{}[]\"':;!@#$%^&*()-+=~/\\|?", "stop_words": ["so"], "min_stem_size": b":4\r\n"}
+    rest = {"backfill_in_progress": "0", **words, "language": "german", **options}
+    return [
+        "index_name",
+        "i",
+        "index_definition",
+        definition,
+        "attributes",
+        attributes,
+        *itertools.chain(*rest.items()),
+    ]
+
+
+def test_a_full_sync_understands_the_definitions_of_valkey(replica, primary):
+    primary.indexes[0, "i"] = valkey_info()
+    link = Link(replica, primary, "Vk-Search")
+    copied = replica.call("FT.INFO", "i")
+    link.apply(
+        "FT.CREATE i PREFIX 1 doc: LANGUAGE german STOPWORDS 1 so SCHEMA a TEXT NOSTEM WEIGHT 2 n NUMERIC SORTABLE "
+        "t TAG SEPARATOR | CASESENSITIVE v VECTOR HNSW 10 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 M 8 EF_CONSTRUCTION 100"
+    )
+    written = replica.call("FT.INFO", "i")
+    assert (copied[:8], copied[-2:]) == (written[:8], [b"stopwords_list", [b"so"]])
+    assert FINDING not in findings(replica)
+
+
+@pytest.mark.parametrize(("option", "name"), [("punctuation", "PUNCTUATION"), ("min_stem_size", "MINSTEMSIZE")])
+def test_an_index_of_valkey_that_splits_words_differently_is_skipped(replica, primary, option, name):
+    primary.indexes[0, "i"] = valkey_info(**{option: "2"})
+    Link(replica, primary, "Vk-Search")
+    wait_for_finding(replica, FINDING)
+    assert name in replica.log()
 
 
 @pytest.mark.parametrize("bad", [info("bad", "GEOSHAPE"), NOPERM, ["index_name"]], ids=["type", "noperm", "shape"])

@@ -197,11 +197,12 @@ impl Source<'_> {
         listed.iter().try_for_each(|name| self.copy_index(db, name))
     }
 
-    /// Copies an index with its aliases.
+    /// Copies an index of the selected database to `db`, with its aliases.
     fn copy_index(&mut self, db: DbId, name: &[u8]) -> Result<(), Stop> {
         let info = self.ask(&[b"FT.INFO", name])?;
         let mut copied = match Description::of(&info).filter(|wanted| wanted.name() == name) {
-            Some(wanted) => define(self.link, db, &wanted)?,
+            Some(wanted) if self.selected == db => define(self.link, db, &wanted)?,
+            Some(wanted) => replace(self.link, db, &wanted)?,
             None => Err(unexpected(&format!("FT.INFO {}", printable(name)), &info)),
         };
         if copied.is_ok() {
@@ -222,23 +223,29 @@ fn describe_own(link: &PrimaryConnection<'_>, db: DbId, name: &[u8]) -> Result<O
     Ok(link.query(db, &[b"FT.INFO", name])?.ok().as_ref().and_then(Description::of).filter(|own| own.name() == name))
 }
 
-/// Creates the index `wanted`. One with its name gets the missing fields, and is replaced only if it still differs.
+/// Creates the index `wanted`, or adds the fields that the one here lacks.
 fn define(link: &PrimaryConnection<'_>, db: DbId, wanted: &Description) -> Result<Result<(), String>, Stop> {
-    let name = wanted.name();
-    if let Some(own) = describe_own(link, db, name)? {
-        let altered = wanted.alter_command(&own).map_or(Ok(Ok(())), |command| run(link, db, &command))?;
-        // The index from the stream is better than none.
-        let Some(definition) = wanted.definition() else {
-            return Ok(altered.and(Err(format!("Larder does not support the description of {}", printable(name)))));
-        };
-        let own = describe_own(link, db, name)?.as_ref().and_then(Description::definition);
-        if own.is_some_and(|own| own.is_equivalent(&definition)) {
-            return Ok(Ok(()));
+    match describe_own(link, db, wanted.name())?.map(|own| wanted.alter_command(&own)) {
+        None => {
+            _ = run(link, db, &[b"FT.ALIASDEL", wanted.name()])?;
+            run(link, db, &wanted.create_command())
         }
-        _ = run(link, db, &[b"FT.DROPINDEX", name])?;
+        Some(Some(command)) => run(link, db, &command),
+        Some(None) => Ok(Ok(())),
     }
-    _ = run(link, db, &[b"FT.ALIASDEL", name])?;
-    run(link, db, &wanted.create_command())
+}
+
+/// As [`define`], where the index here may be another one with the same name.
+fn replace(link: &PrimaryConnection<'_>, db: DbId, wanted: &Description) -> Result<Result<(), String>, Stop> {
+    let Some(definition) = wanted.definition() else {
+        // The index from the stream is better than none.
+        return Ok(Err(format!("Larder does not support the definition of {}", printable(wanted.name()))));
+    };
+    let own = describe_own(link, db, wanted.name())?.as_ref().and_then(Description::definition);
+    if own.is_some_and(|own| !own.is_part_of(&definition)) {
+        _ = run(link, db, &[b"FT.DROPINDEX", wanted.name()])?;
+    }
+    define(link, db, wanted)
 }
 
 /// Adds the aliases of an index from the primary's reply to FT.ALIASLIST.

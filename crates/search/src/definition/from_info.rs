@@ -1,7 +1,7 @@
 //! Turns a reply to FT.INFO into the arguments of FT.CREATE or FT.ALTER.
 //!
 //! An option that this file does not know is passed on, so that the parser
-//! refuses it by name.
+//! refuses it by name. Redis lists the options of a field as they are written, and Valkey as pairs of names and values.
 
 use super::{Definition, Flag};
 use wire::value::Value;
@@ -25,6 +25,32 @@ const OPTIONS: [(&str, &str, &str); 6] = [
     ("score_field", "SCORE_FIELD", "__score"),
     ("language_field", "LANGUAGE_FIELD", "__language"),
     ("payload_field", "PAYLOAD_FIELD", "__payload"),
+];
+
+/// The flags of a field, as Valkey's FT.INFO and FT.CREATE name them.
+const VALKEY_FLAGS: [(&str, &str); 5] = [
+    ("CASESENSITIVE", "CASESENSITIVE"),
+    ("NO_STEM", "NOSTEM"),
+    ("WITH_SUFFIX_TRIE", "WITHSUFFIXTRIE"),
+    ("SORTABLE", "SORTABLE"),
+    ("UNF", "UNF"),
+];
+
+/// Valkey's names for the attributes of a vector, and for those of its algorithm.
+const VALKEY_VECTOR_ATTRIBUTES: [(&str, &str); 6] = [
+    ("data_type", "TYPE"),
+    ("dimensions", "DIM"),
+    ("distance_metric", "DISTANCE_METRIC"),
+    ("m", "M"),
+    ("ef_construction", "EF_CONSTRUCTION"),
+    ("ef_runtime", "EF_RUNTIME"),
+];
+
+/// Valkey's options for words, each with its default.
+const VALKEY_OPTIONS: [(&str, &str, &str); 3] = [
+    ("language", "LANGUAGE", "english"),
+    ("min_stem_size", "MINSTEMSIZE", "4"),
+    ("punctuation", "PUNCTUATION", r#",.<>{}[]"':;!@#$%^&*()-+=~/\|?"#),
 ];
 
 fn text_of(value: &Value) -> Option<Vec<u8>> {
@@ -52,6 +78,8 @@ impl Description {
     /// Reads a reply in RESP2. `None` if it has another shape.
     pub fn of(info: &Value) -> Option<Description> {
         let attributes = find(info.elements(), "attributes")?.elements();
+        let is_valkey = find(info.elements(), "backfill_in_progress").is_some();
+        let field_of = if is_valkey { valkey_field_of } else { field_of };
         let fields = attributes.iter().map(|attribute| field_of(attribute.elements())).collect::<Option<_>>()?;
         Some(Description { head: head_of(info)?, fields })
     }
@@ -85,15 +113,19 @@ fn head_of(info: &Value) -> Option<Vec<Vec<u8>>> {
     let info = info.elements();
     let definition = find(info, "index_definition")?.elements();
     let mut arguments = vec![text_of(find(info, "index_name")?)?, "ON".into(), text_of(find(definition, "key_type")?)?];
-    for (option, list) in [("PREFIX", find(definition, "prefixes")), ("STOPWORDS", find(info, "stopwords_list"))] {
+    let stopwords = find(info, "stopwords_list").or_else(|| find(info, "stop_words"));
+    for (option, list) in [("PREFIX", find(definition, "prefixes")), ("STOPWORDS", stopwords)] {
         if let Some(list) = list.map(Value::elements) {
             arguments.extend([option.into(), list.len().to_string().into()]);
             arguments.extend(list.iter().map(text_of).collect::<Option<Vec<_>>>()?);
         }
     }
-    for (name, option, default) in OPTIONS {
-        if let Some(value) = find(definition, name).and_then(text_of).filter(|value| value != default.as_bytes()) {
-            arguments.extend([option.into(), value]);
+    for (list, options) in [(definition, &OPTIONS[..]), (info, &VALKEY_OPTIONS[..])] {
+        for &(name, option, default) in options {
+            let is_given = |value: &Vec<u8>| !value.is_empty() && value != default.as_bytes();
+            if let Some(value) = find(list, name).and_then(text_of).filter(is_given) {
+                arguments.extend([option.into(), value]);
+            }
         }
     }
     arguments.extend(find(info, "index_options").map_or(&[][..], Value::elements).iter().filter_map(text_of));
@@ -123,6 +155,30 @@ fn field_of(attribute: &[Value]) -> Option<Vec<Vec<u8>>> {
             rest = &rest[1..];
         } else {
             arguments.push(word);
+        }
+    }
+    Some(arguments)
+}
+
+fn valkey_field_of(attribute: &[Value]) -> Option<Vec<Vec<u8>>> {
+    let text = |name| text_of(find(attribute, name)?);
+    let mut arguments = vec![text("identifier")?, "AS".into(), text("attribute")?, text("type")?];
+    for [name, value] in attribute.as_chunks().0 {
+        let name = name.as_bytes()?;
+        match (name, VALKEY_FLAGS.into_iter().find(|(shown, _)| shown.as_bytes() == name)) {
+            (b"identifier" | b"attribute" | b"type" | b"size" | b"user_indexed_memory", _) => {}
+            (b"index", _) => {
+                let (index, algorithm) = (value.elements(), find(value.elements(), "algorithm")?.elements());
+                let given = |(name, option): (&str, &str)| {
+                    Some([option.into(), text_of(find(index, name).or_else(|| find(algorithm, name))?)?])
+                };
+                let attributes: Vec<Vec<u8>> =
+                    VALKEY_VECTOR_ATTRIBUTES.into_iter().filter_map(given).flatten().collect();
+                arguments.extend([text_of(find(algorithm, "name")?)?, attributes.len().to_string().into()]);
+                arguments.extend(attributes);
+            }
+            (_, Some((_, flag))) => arguments.extend((text_of(value)? == b"1").then(|| flag.into())),
+            (_, None) => arguments.extend([name.to_vec(), text_of(value)?]),
         }
     }
     Some(arguments)

@@ -60,15 +60,15 @@ pub(super) fn put_info(definition: &Definition, summary: &Summary, reply: &mut R
 }
 
 impl Definition {
-    /// Whether FT.INFO would show the same for both, however they were written.
-    pub fn is_equivalent(&self, other: &Definition) -> bool {
-        let describe = |definition: &Definition| {
-            let fields: Vec<_> = definition.fields.iter().map(|field| describe_field(field, Protocol::Resp2)).collect();
-            (describe_keys(definition), fields)
+    /// Whether `other` indexes the same keys in the same way, and has at least the same fields.
+    pub fn is_part_of(&self, other: &Definition) -> bool {
+        let describe = |field: &Field| describe_field(field, Protocol::Resp2);
+        let is_shared = |field: &Field| {
+            other.field_named(&field.name).is_some_and(|at| describe(field) == describe(&other.fields[at]))
         };
-        (self.name(), &self.options, self.stopwords.sorted())
-            == (other.name(), &other.options, other.stopwords.sorted())
-            && describe(self) == describe(other)
+        describe_keys(self) == describe_keys(other)
+            && self.stopwords.sorted() == other.stopwords.sorted()
+            && self.fields.iter().all(is_shared)
     }
 }
 
