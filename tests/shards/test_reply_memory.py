@@ -87,6 +87,16 @@ def test_a_transaction_across_shards_aborts_if_its_replies_do_not_fit_together(c
     assert popped == [[ELEMENT] * 150 if count else None for count in counts]
 
 
+@pytest.mark.parametrize("read_count", [250, 300, 350, 400])
+def test_a_transaction_does_not_wait_for_the_memory_of_what_it_has_read(clients, keys, read_count):
+    (near, far), (read, popped, _) = clients, keys
+    fill(near, read, read_count)
+    fill(near, popped, 500)
+    replies = far.pipeline([("MULTI",), ("LRANGE", read, 0, -1), ("LPOP", popped, 500), ("EXEC",)])[-1]
+    assert is_out_of_memory(replies) or replies == [[ELEMENT] * read_count, [ELEMENT] * 500]
+    assert near.call("LLEN", popped) == (500 if is_out_of_memory(replies) else 0)
+
+
 def at_once(node, use, count=6):
     """Returns the results of `use` for several connections, which also gets the number of each."""
 

@@ -40,6 +40,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 const BLOCKED_AFTER: Duration = Duration::from_secs(3);
 /// [`Call::commands`] is in the call, and in its frame.
 pub(super) const COPY_COUNT: usize = 2;
+/// A client may keep replies in this part of the memory for answers while it waits for further ones. With more, a few clients could fill
+/// the memory, and each would wait in vain.
+pub(super) const EARLY_MEMORY_DIVISOR: usize = 16;
 /// The shard of a client that waits for a call. No loss of leadership on this node closes it.
 pub(in crate::executor) const NO_SHARD: u32 = u32::MAX;
 
@@ -424,7 +427,7 @@ impl Dispatcher<'_> {
 
     /// Keeps the memory for the copy of an answer beyond the answer, whose replies the caller takes out.
     pub(super) fn keep_copy_promise(&mut self, called: &mut Called) {
-        self.copy_promises.extend(called.as_mut().ok().and_then(|(_, answer)| answer.copy_promise.take()));
+        self.copy_promises.extend(take_copy_promise(called));
     }
 
     /// Notes that the outcome of the current command is unknown. Returns how the connection ends, unless it is in a pipeline.
@@ -469,6 +472,10 @@ impl Dispatcher<'_> {
         }
         out
     }
+}
+
+pub(super) fn take_copy_promise(called: &mut Called) -> Option<Arc<budget::Promise>> {
+    called.as_mut().ok()?.1.copy_promise.take()
 }
 
 /// Interprets the result of a call with one command or transaction.

@@ -4,7 +4,7 @@
 //! covered exactly once.
 
 use super::Dispatcher;
-use super::calls::{Attempt, Retries, attempt_of, only_reads};
+use super::calls::{Attempt, Called, Retries, attempt_of, only_reads, take_copy_promise};
 use super::replies::{decode, expected_bytes};
 use crate::socket::End;
 use base::DbId;
@@ -15,10 +15,11 @@ use engine::route::{Cursor, Dispatch, Merge};
 use engine::run::Resolved;
 use engine::{Flags, Group};
 use keyspace::{Needs, STRING_BYTES_MAX, Share};
-use routing::call::{Call, Outcome};
+use routing::call::{Call, Failure, Outcome};
 use routing::cursor::Scan;
 use routing::division::Division;
 use routing::merge::{choose_random_key, into_elements, merge_replies, shown_prefix_count};
+use std::sync::Arc;
 use std::time::Duration;
 use wire::args::Args;
 use wire::reply::Reply;
@@ -26,6 +27,14 @@ use wire::value::Value;
 
 /// How long a command that needs only some shards waits for the others.
 const OPTIONAL_WAIT_MAX: Duration = Duration::from_millis(300);
+
+/// Whether a read drops its large replies, and asks all shards again. A lost answer may have lacked their memory. If a shard only has
+/// no leader, the others are not asked again.
+fn must_restart(called: &[Called], earlier: &[Arc<budget::Promise>], flags: Flags) -> bool {
+    only_reads(flags)
+        && called.iter().any(|one| matches!(one, Err(Failure::Unknown)))
+        && (!earlier.is_empty() || called.iter().flatten().any(|(_, answer)| answer.copy_promise.is_some()))
+}
 
 impl Dispatcher<'_> {
     pub(super) fn encode(&self, value: &Value) -> Vec<u8> {
@@ -83,7 +92,7 @@ impl Dispatcher<'_> {
         // Of the commands that write nothing, a repetition does no harm.
         let repeats = if flags.has(Flags::WRITE) { flags } else { Flags::READONLY };
         let (mut covered, mut values, mut missing): (Vec<Share>, _, _) = (Vec::new(), Vec::new(), Vec::new());
-        let mut sources = Vec::new();
+        let (mut sources, mut promises) = (Vec::new(), Vec::new());
         let blocked_at = (is_wait && self.executor.is_resident()).then(std::time::Instant::now);
         loop {
             let map = self.executor.server.shards().map();
@@ -113,9 +122,9 @@ impl Dispatcher<'_> {
                 }
                 Err(how) => return Ok(Err(self.unblocked_reply(how))),
             };
-            let mut refused = Vec::new();
+            let (mut refused, restarts) = (Vec::new(), must_restart(&called, &promises, flags));
             for (mut called, (shard, share)) in called.into_iter().zip(open) {
-                self.keep_copy_promise(&mut called);
+                promises.extend(take_copy_promise(&mut called));
                 if let (true, Ok((leader, answer)), Some(written)) = (is_wait, &called, self.written_shards())
                     && answer.outcome == Outcome::Ran
                     && written.may_be_lost(shard, (*leader, answer.term))
@@ -145,8 +154,8 @@ impl Dispatcher<'_> {
             if refused.is_empty() {
                 break;
             }
-            if self.gives_up_large_replies(flags) {
-                (covered, values, missing, sources) = Default::default();
+            if restarts {
+                (covered, values, missing, sources, promises) = Default::default();
             }
             retries.pause(self.executor).await?;
         }
@@ -164,12 +173,8 @@ impl Dispatcher<'_> {
             };
             return Ok(Err(self.error_reply(args, &engine::refuse!("{}{others}{rest}", error.reply()))));
         }
+        self.copy_promises = promises;
         Ok(Ok((values, sources)))
-    }
-
-    /// Whether a command that must ask a shard again drops its replies, and asks all again. That shard's answer may lack their memory.
-    fn gives_up_large_replies(&mut self, flags: Flags) -> bool {
-        !std::mem::take(&mut self.copy_promises).is_empty() && only_reads(flags)
     }
 
     /// Takes a shard's reply to WAIT or WAITAOF. Writes that a majority has no longer depend on their leader.
@@ -203,6 +208,7 @@ impl Dispatcher<'_> {
             && self.executor.session.needs(spec.flags) == Needs::Leader
             && spec.group != Group::Queue
             && args.within_bytes() < STRING_BYTES_MAX;
+        let mut promises = Vec::new();
         loop {
             let parts = division.take_parts(&self.executor.server.shards().map(), db);
             if is_atomic && 1 < parts.len() {
@@ -212,8 +218,10 @@ impl Dispatcher<'_> {
                 self.call_with(*shard, resolved, division.args_of(part).into_iter())
             };
             let calls: Vec<Call> = parts.iter().map(call).collect();
-            for (mut called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
-                self.keep_copy_promise(&mut called);
+            let called = self.call_each(&calls).await?;
+            let restarts = must_restart(&called, &promises, spec.flags);
+            for (mut called, (shard, part)) in called.into_iter().zip(parts) {
+                promises.extend(take_copy_promise(&mut called));
                 match attempt_of(called, spec.flags)? {
                     Attempt::Replied(reply) => division.add_reply(part, decode(&reply)?),
                     Attempt::Again | Attempt::Strayed => match retries.exhausted(self.executor, shard) {
@@ -223,10 +231,11 @@ impl Dispatcher<'_> {
                 }
             }
             if division.is_done() {
+                self.copy_promises = promises;
                 return Ok(self.encode(&division.into_reply()));
             }
-            if self.gives_up_large_replies(spec.flags) {
-                division = Division::new(spec, *args).map_err(|_| End::Io)?;
+            if restarts {
+                (division, promises) = (Division::new(spec, *args).map_err(|_| End::Io)?, Vec::new());
             }
             retries.pause(self.executor).await?;
         }

@@ -2,7 +2,7 @@
 
 use super::Ended;
 use crate::executor::route::Dispatcher;
-use crate::executor::route::calls::{Called, Retries};
+use crate::executor::route::calls::{Called, EARLY_MEMORY_DIVISOR, Retries};
 use crate::executor::route::transaction::RemoteWatch;
 use crate::socket::End;
 use base::slot::slot_of;
@@ -87,7 +87,7 @@ pub(super) struct Attempt<'a> {
     /// Whether a prepared shard takes one.
     takes: bool,
     pub(super) level_error: Option<Vec<u8>>,
-    /// The size of the replies for which this node had memory when it sent `Prepare`.
+    /// The size of the replies for which this node had memory when it sent the requests before the decision.
     reply_bytes_max: Option<usize>,
     /// See [`LARGE_REPLIES`].
     pub(super) turn: Option<Turn>,
@@ -286,11 +286,12 @@ impl<'a> Attempt<'a> {
         let (kind, mut call) = (request.kind, self.dispatcher.new_call(shard, Flags::WRITE));
         let has_work =
             !matches!(kind, Kind::Apply | Kind::Abort) && (kind != Kind::Lock || self.locks_with_work || shard == 0);
-        if kind == Kind::Prepare {
+        if self.is_before_decision(shard, kind) {
             self.reply_bytes_max = call.reply_bytes_max;
-        }
-        if kind == Kind::Run {
-            call.reply_bytes_max = call.reply_bytes_max.map(|bytes| bytes.saturating_sub(self.prepared_bytes()));
+        } else if kind == Kind::Run {
+            let left = self.reply_bytes_max.map_or(usize::MAX, |bytes| bytes.saturating_sub(self.collected_bytes()));
+            call.reply_bytes_max =
+                call.reply_bytes_max.map(|bytes| bytes.saturating_sub(self.prepared_bytes()).min(left));
         }
         let (commands, payload) = if has_work { self.work_for(shard, kind) } else { Default::default() };
         let part = &self.parts[&shard];
@@ -338,13 +339,28 @@ impl<'a> Attempt<'a> {
         self.parts.values().fold(0, |bytes, part| part.prepared_bytes.saturating_add(bytes))
     }
 
-    /// Returns false if a prepared shard has large replies, and [`LARGE_REPLIES`] is locked by another transaction.
-    fn takes_turn(&mut self, shard: u32) -> bool {
-        let is_large = budget::UNMEASURED_BYTES_MAX < self.prepared_bytes() || self.part(shard).copy_promise.is_some();
-        if is_large && self.turn.is_none() {
-            self.turn = LARGE_REPLIES.try_lock().ok();
+    /// The same, with the large replies that are here already.
+    fn collected_bytes(&self) -> usize {
+        let arrived = self.parts.values().filter(|part| part.copy_promise.is_some()).flat_map(|part| &part.replies);
+        self.prepared_bytes().saturating_add(arrived.map(Vec::len).sum())
+    }
+
+    /// Whether a request for this shard precedes the one that decides a write.
+    fn is_before_decision(&self, shard: u32, kind: Kind) -> bool {
+        kind == Kind::Prepare
+            || (kind == Kind::Run && !self.parts[&shard].writes && self.parts.values().any(|part| part.writes))
+    }
+
+    /// Checks that the replies so far leave the transaction room to finish. Large ones need [`LARGE_REPLIES`].
+    fn ensure_room(&mut self) -> Result<(), Failed> {
+        let (bytes, bytes_max) = (self.collected_bytes(), self.reply_bytes_max.unwrap_or(usize::MAX));
+        if bytes_max.max(budget::UNMEASURED_BYTES_MAX) < bytes {
+            return Err(Failed::Final(Ended::Refused(engine::room::EXHAUSTED)));
         }
-        !is_large || self.turn.is_some()
+        if (bytes_max / EARLY_MEMORY_DIVISOR).max(budget::UNMEASURED_BYTES_MAX) < bytes && self.turn.is_none() {
+            self.turn = Some(LARGE_REPLIES.try_lock().map_err(|_| Failed::Crowded)?);
+        }
+        Ok(())
     }
 
     fn store(&mut self, shard: u32, kind: Kind, called: Called) -> Status {
@@ -391,18 +407,15 @@ impl<'a> Attempt<'a> {
             Kind::Compute => self.part(shard).output = receipt.payload,
             Kind::Prepare => {
                 self.part(shard).prepared_bytes = Reader::new(&receipt.payload).varint().unwrap_or(0) as usize;
-                let bytes_max = self.reply_bytes_max.unwrap_or(usize::MAX).max(budget::UNMEASURED_BYTES_MAX);
-                if bytes_max < self.prepared_bytes() {
-                    self.failed.get_or_insert(Failed::Final(Ended::Refused(engine::room::EXHAUSTED)));
-                    return Status::Refused;
-                }
-                if !self.takes_turn(shard) {
-                    self.failed.get_or_insert(Failed::Crowded);
-                    return Status::Refused;
-                }
             }
             _ if !receipt.payload.is_empty() => self.level_error = Some(receipt.payload),
             _ => {}
+        }
+        if self.is_before_decision(shard, kind)
+            && let Err(failed) = self.ensure_room()
+        {
+            self.failed.get_or_insert(failed);
+            return Status::Refused;
         }
         receipt.statuses[0]
     }

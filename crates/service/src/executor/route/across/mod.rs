@@ -34,12 +34,17 @@ use engine::route::Data;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
 use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::timeout;
 use wire::args::Args;
 use wire::reply::Reply;
 
 /// How long locks outlast a coordinator that has failed. An attempt that takes longer is repeated with twice the time.
 const LEASE_MS_MIN: u64 = 2000;
 const LEASE_MS_MAX: u64 = 1 << 20;
+
+/// How long a transaction waits for [`LARGE_REPLIES`], whose owner may itself wait for a lock or a pause.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 
 const ARRAY_HEAD_BYTES_MAX: usize = 24;
 
@@ -233,7 +238,11 @@ impl Dispatcher<'_> {
             if writes {
                 self.wait_out_pause().await?;
             }
-            let turn = if needs_turn { Some(Box::pin(LARGE_REPLIES.lock()).await) } else { None };
+            let turn =
+                if needs_turn { Box::pin(timeout(TURN_WAIT_MAX, LARGE_REPLIES.lock())).await.ok() } else { None };
+            if needs_turn && turn.is_none() {
+                return Ok(Ended::Refused(engine::room::EXHAUSTED));
+            }
             let begun = tokio::time::Instant::now();
             let mut attempt = Attempt::new(self.reborrow(), job.db, lease_ms);
             (attempt.is_of_worker, attempt.turn) = (is_of_worker, turn);

@@ -6,7 +6,7 @@
 
 use super::{Item, Pipeline, Straying, is_quick};
 use crate::executor::route::Dispatcher;
-use crate::executor::route::calls::{Called, Retries, UNCERTAIN, only_reads};
+use crate::executor::route::calls::{Called, EARLY_MEMORY_DIVISOR, Retries, UNCERTAIN, only_reads};
 use crate::socket::End;
 use base::{DbId, Reader};
 use bytes::Bytes;
@@ -20,9 +20,6 @@ use wire::args::Ranges;
 const FLUSH_BYTES: usize = 256 << 10;
 /// While this many bytes of replies wait for an earlier one, only the shard of that one is asked.
 const EARLY_BYTES_MAX: usize = 4 << 20;
-/// Replies that may have to wait for others get this part of the memory. Several clients could otherwise fill it with them, and
-/// each would wait in vain for memory for its next reply. A larger reply is asked for again when it is the next one.
-const EARLY_MEMORY_DIVISOR: usize = 16;
 
 impl Item {
     /// Reads its arguments into `ranges`, and returns the bytes to which they refer.
@@ -149,7 +146,7 @@ impl Dispatcher<'_> {
             let mut call = self.new_call(*shard, items[part[0]].resolved.spec.flags);
             call.is_quick = self.executor.is_resident();
             call.shares_reply_memory = may_be_early;
-            // A script that has published cannot be asked again.
+            // A larger reply is asked for again when it is the next one. That is impossible for a script that has published.
             let is_limited = may_be_early && part.iter().all(|index| is_quick(items[*index].resolved.spec));
             // All answers of a round are in memory at once.
             let divisor = parts.len() * if is_limited { EARLY_MEMORY_DIVISOR } else { 1 };
