@@ -1,6 +1,7 @@
 """Redis and Valkey follow Larder."""
 
 import contextlib
+import itertools
 import shlex
 import signal
 import time
@@ -106,6 +107,26 @@ def test_every_writing_command_reaches_the_replica(start_server):
                 writes.discard(name)
         assert not writes and full_sync_count(server) == 1
         assert replica.info("stats")["unexpected_error_replies"] == "0"
+
+
+@long
+@pytest.mark.parametrize("find", [redis8, valkey])
+def test_a_replica_that_lags_keeps_what_was_prolonged_in_time(server, find):
+    changes = ["HPERSIST {} FIELDS 1 f", "HGETEX {} PERSIST FIELDS 1 f", "HEXPIRE {} 9000 FIELDS 1 f", "HSET {} f w"]
+    changes += ["HSETEX {} EX 9000 FIELDS 1 f w", "HEXPIRE {} 9000 FIELDS 1 f; HPERSIST {} FIELDS 1 f"]
+    commands = ["SET key v PX 200", "PERSIST key"]
+    # Redis has two encodings of hashes.
+    for number, (change, other) in enumerate(itertools.product(changes, ["v", "v" * 1000])):
+        key = f"hash:{number}"
+        commands += [f"HSET {key} f v g {other}", f"HPEXPIRE {key} 200 FIELDS 1 f", change.replace("{}", key)]
+    with replica_of(server, find()) as replica:
+        await_replica(replica, server)
+        replica.process.send_signal(signal.SIGSTOP)
+        run(server, "; ".join(["MULTI", *commands, "EXEC"]))
+        time.sleep(0.3)
+        replica.process.send_signal(signal.SIGCONT)
+        assert server.call("HGET", "hash:0", "f") == b"v"
+        assert_equal(replica, server)
 
 
 def test_a_write_to_an_expired_key_begins_a_new_value(server, replica):

@@ -13,6 +13,9 @@ use values::effect::{Effect, HashChange, Items, ListChange, SetChange};
 use values::list::End;
 use values::stream::Progress;
 
+/// Redis ignores HPERSIST if the field has expired by its own clock, also on a replica that lags. So the field first gets this deadline.
+const DISTANT: TimeMs = TimeMs(1 << 44);
+
 /// The key that changes, and what its replica understands.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'t> {
@@ -63,7 +66,13 @@ pub(super) fn hash(script: &mut Script, target: Target<'_>, change: &HashChange<
         }
         HashChange::Delete(fields) => script.add_with(&[b"HDEL", target.key], fields.count(), fields.names()),
         HashChange::Expire(fields) => {
-            fields.deadlines().for_each(|(field, expires)| expire_field(script, target, field, expires));
+            for (field, expires) in fields.deadlines() {
+                let version = target.dialect.version;
+                if !expires.is_some_and(|at| version.holds_field_expiry(at)) && version.holds_field_expiry(DISTANT) {
+                    expire_field(script, target, field, Some(DISTANT));
+                }
+                expire_field(script, target, field, expires);
+            }
         }
     }
 }
