@@ -150,6 +150,14 @@ def test_a_swapdb_during_a_full_sync_moves_the_indexes_once(replica, primary):
     assert FINDING not in findings(replica)
 
 
+def test_a_swapdb_during_a_full_sync_moves_the_aliases_once(replica, primary):
+    primary.indexes, primary.aliases["i"] = {(0, "i"): info("i"), (1, "i"): info("i")}, ["early"]
+    link = Link(replica, primary, "Vk-Search")
+    primary.aliases["i"] = ["right"]
+    link.apply("SWAPDB 0 1")
+    assert (fields_of(replica, "early"), fields_of(replica, "right")) == (None, ("i", ["a"]))
+
+
 @pytest.mark.parametrize("module", [None, "ft_index0"])
 def test_swapdb_asks_only_a_primary_with_indexes_in_several_databases(replica, primary, module):
     link = Link(replica, primary, module)
@@ -165,7 +173,8 @@ def test_swapdb_asks_only_a_primary_with_indexes_in_several_databases(replica, p
 def test_swapdb_keeps_an_index_unless_it_is_known_to_differ(replica, primary, error, kind, has_finding):
     link = Link(replica, primary, "Vk-Search")
     primary.list_error, primary.indexes[1, "i"] = error, info("i", kind)
-    # A new index would lack the alias.
+    # A new index would lack the alias, which Valkey cannot list.
+    primary.aliases["i"] = b"-ERR unknown command 'FT.ALIASLIST'\r\n"
     link.apply("FT.CREATE i PREFIX 1 doc: SCHEMA a TEXT SORTABLE; FT.ALIASADD alias i; SWAPDB 0 1")
     with replica.connect() as client:
         client.call("SELECT", 1)

@@ -185,7 +185,7 @@ impl Source<'_> {
         }
     }
 
-    /// Gives `db` the indexes of the primary's database `source`. Those that it has already keep their contents.
+    /// Gives `db` the indexes of the primary's database `source`.
     fn copy_again(&mut self, source: DbId, db: DbId) -> Result<(), Stop> {
         if !self.select(source)? {
             return Err(Stop::Failed(format!("the primary refused to select database {}", source.0)));
@@ -200,13 +200,14 @@ impl Source<'_> {
     /// Copies an index of the selected database to `db`, with its aliases.
     fn copy_index(&mut self, db: DbId, name: &[u8]) -> Result<(), Stop> {
         let info = self.ask(&[b"FT.INFO", name])?;
+        let aliases = self.ask(&[b"FT.ALIASLIST", name])?;
         let mut copied = match Description::of(&info).filter(|wanted| wanted.name() == name) {
             Some(wanted) if self.selected == db => define(self.link, db, &wanted)?,
-            Some(wanted) => replace(self.link, db, &wanted)?,
+            Some(wanted) => replace(self.link, db, &wanted, matches!(aliases, Value::Array(_)))?,
             None => Err(unexpected(&format!("FT.INFO {}", printable(name)), &info)),
         };
         if copied.is_ok() {
-            copied = add_aliases(self.link, db, name, &self.ask(&[b"FT.ALIASLIST", name])?)?;
+            copied = add_aliases(self.link, db, name, &aliases)?;
         }
         // The primary may just have dropped the index.
         if let Err(why) = copied
@@ -235,14 +236,20 @@ fn define(link: &PrimaryConnection<'_>, db: DbId, wanted: &Description) -> Resul
     }
 }
 
-/// As [`define`], where the index here may be another one with the same name.
-fn replace(link: &PrimaryConnection<'_>, db: DbId, wanted: &Description) -> Result<Result<(), String>, Stop> {
+/// As [`define`], where the index here may be another one with the same name. It may also have other aliases, so it is kept only
+/// if the primary cannot list the right ones.
+fn replace(
+    link: &PrimaryConnection<'_>,
+    db: DbId,
+    wanted: &Description,
+    knows_aliases: bool,
+) -> Result<Result<(), String>, Stop> {
     let Some(definition) = wanted.definition() else {
         // The index from the stream is better than none.
         return Ok(Err(format!("Larder does not support the definition of {}", printable(wanted.name()))));
     };
     let own = describe_own(link, db, wanted.name())?.as_ref().and_then(Description::definition);
-    if own.is_some_and(|own| !own.is_part_of(&definition)) {
+    if own.is_some_and(|own| knows_aliases || !own.is_part_of(&definition)) {
         _ = run(link, db, &[b"FT.DROPINDEX", wanted.name()])?;
     }
     define(link, db, wanted)
