@@ -445,9 +445,14 @@ def test_a_leader_with_room_leaves_the_space_of_full_followers_to_deletions(star
 
 def fill_followers(cluster, leader, key="small"):
     """Returns when the leader, which serves `key`, refuses to add data."""
-    for follower in set(cluster.nodes) - {leader}:
-        follower.disk.fill()
-    wait_until(lambda: "no space left" in str(leader.call("SET", key, 1)), "the leader refuses", timeout=RESUME_SECONDS)
+
+    def is_refused():
+        # A follower may have freed space since the last time, as after a checkpoint.
+        for follower in set(cluster.nodes) - {leader}:
+            follower.disk.fill()
+        return "no space left" in str(leader.call("SET", key, 1))
+
+    wait_until(is_refused, "the leader refuses", timeout=RESUME_SECONDS)
 
 
 def has_spare_segment(node):
