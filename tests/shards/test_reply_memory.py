@@ -5,11 +5,11 @@ import os
 
 import pytest
 
-from tests.harness import Closed, Refused
+from tests.harness import Closed, Refused, wait_until
 from tests.harness.cluster import Cluster
 from tests.harness.confined import HAS_NAMESPACES, confined_program, enforced
 from tests.harness.shards import key_in, shards_of, spread, stabilize
-from tests.harness.threads import run_threads
+from tests.harness.threads import Background, run_threads
 
 pytestmark = [
     pytest.mark.long,
@@ -97,6 +97,44 @@ def test_a_transaction_does_not_wait_for_the_memory_of_what_it_has_read(clients,
     assert near.call("LLEN", popped) == (500 if is_out_of_memory(replies) else 0)
 
 
+def test_large_replies_of_interleaved_shards_come_in_order(clients, keys):
+    (near, far), values = clients, {key: key.encode() + ELEMENT * 60 for key in keys}
+    for key, value in values.items():
+        assert near.call("SET", key, value) == b"OK"
+    order = keys * 3 + keys[::-1] * 3
+    commands = [command for key in order for command in (("STRLEN", key), ("GET", key), ("ECHO", key))]
+    wanted = [reply for key in order for reply in (len(values[key]), values[key], key.encode())]
+    assert far.pipeline(commands) == wanted
+    assert far.pipeline([("GET", key) for key in order]) == [values[key] for key in order]
+
+
+def test_commands_get_oom_while_a_paused_transaction_has_their_memory(nodes, clients, keys):
+    (near, far), (read, written, other) = clients, keys
+    fill(near, read, 400)
+    fill(near, other, 450)
+    small = f"{{{read}}}small"
+    fill(near, small, 60)
+
+    def transact(client, key):
+        return client.pipeline([("MULTI",), ("LRANGE", key, 0, -1), ("INCR", f"{{{written}}}{key}"), ("EXEC",)])[-1]
+
+    def has_its_reply():
+        return 35 << 20 < int(nodes[1].info("memory")["used_memory_rss"]) - idle_bytes
+
+    idle_bytes = int(nodes[1].info("memory")["used_memory_rss"])
+    assert near.call("CLIENT", "PAUSE", 50_000, "WRITE") == b"OK"
+    try:
+        first = Background(transact, far, read)
+        wait_until(has_its_reply, "the first transaction has read its list")
+        uses = [lambda client: client.call("LRANGE", other, 0, -1), lambda client: transact(client, small)]
+        refusals = at_once(nodes[1], lambda client, number: uses[number](client), count=2)
+    finally:
+        assert near.call("CLIENT", "UNPAUSE") == b"OK"
+    assert first.result() == [[ELEMENT] * 400, 1]
+    assert [str(reply)[:200] for reply in refusals if not is_out_of_memory(reply)] == []
+    assert transact(far, small) == [[ELEMENT] * 60, 1]
+
+
 def at_once(node, use, count=6):
     """Returns the results of `use` for several connections, which also gets the number of each."""
 
@@ -128,9 +166,9 @@ def test_a_pipeline_gets_the_replies_of_several_shards_that_do_not_fit_together(
     assert far.pipeline(commands) == [1, [ELEMENT] * 450, 0] * len(keys)
 
 
-@pytest.mark.parametrize("is_transaction", [False, True])
+@pytest.mark.parametrize("way", ["pipeline", "scripts", "transaction"])
 @pytest.mark.parametrize("counts", [(300, 120, 120), (150, 150, 150)])
-def test_clients_do_not_wait_for_each_other_with_a_part_of_their_replies(nodes, clients, keys, counts, is_transaction):
+def test_clients_do_not_wait_for_each_other_with_a_part_of_their_replies(nodes, clients, keys, counts, way):
     near, far = clients
     lists = [[f"{{{key}}}{number}" for key in keys] for number in range(6)]
     for own in lists:
@@ -138,7 +176,8 @@ def test_clients_do_not_wait_for_each_other_with_a_part_of_their_replies(nodes, 
             fill(near, key, count)
 
     def pop(client, number):
-        commands = [("LPOP", key, 400) for key in lists[number]]
+        is_transaction, script = way == "transaction", "return redis.call('LPOP', KEYS[1], 400)"
+        commands = [("EVAL", script, 1, key) if way == "scripts" else ("LPOP", key, 400) for key in lists[number]]
         replies = (
             client.pipeline([("MULTI",), *commands, ("EXEC",)])[-1] if is_transaction else client.pipeline(commands)
         )

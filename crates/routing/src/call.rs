@@ -251,6 +251,8 @@ pub enum Failure {
     Unknown,
     /// The same, and no leader has been heard from for long.
     Silent,
+    /// The call can be repeated, and this node had no memory for its answer.
+    NoRoom,
 }
 
 pub(crate) fn read_db(reader: &mut Reader<'_>) -> Result<DbId, Truncated> {

@@ -37,6 +37,14 @@ pub(super) enum Lost {
     Interrupted,
     /// No leader has been heard from for long.
     Silent,
+    /// See [`Failure::NoRoom`].
+    NoRoom,
+}
+
+impl From<std::io::Error> for Lost {
+    fn from(error: std::io::Error) -> Lost {
+        if error.kind() == std::io::ErrorKind::OutOfMemory { Lost::NoRoom } else { Lost::Interrupted }
+    }
 }
 
 impl From<Lost> for Failure {
@@ -45,6 +53,7 @@ impl From<Lost> for Failure {
             Lost::NotSent => Failure::NotSent,
             Lost::Interrupted => Failure::Unknown,
             Lost::Silent => Failure::Silent,
+            Lost::NoRoom => Failure::NoRoom,
         }
     }
 }
@@ -149,7 +158,7 @@ impl ShardManager {
         let mut request = sent.ok_or(Lost::NotSent)?;
         let prompt = if call.is_quick { request.prompt_answer().await } else { None };
         let answered = if let Some(answer) = prompt {
-            answer.map_err(|_| Lost::Interrupted)
+            answer.map_err(Lost::from)
         } else {
             let may_leave = ticket.is_some() || call.is_repeatable;
             let answer =
@@ -161,6 +170,7 @@ impl ShardManager {
                 let (bytes, copy_promise) = Box::pin(parked.load()).await.ok_or(Lost::Interrupted)?;
                 (bytes, Some(copy_promise))
             }
+            None if !call.is_repeatable && matches!(answered, Err(Lost::NoRoom)) => return Err(Lost::Interrupted),
             None => (answered?, request.take_copy_promise()),
         };
         let start = if ticket.is_some() { self.horizons.take_from(call.shard, node, &bytes)? } else { 0 };
@@ -203,7 +213,7 @@ impl ShardManager {
             tokio::select! {
                 biased;
                 answer = answer => match answer {
-                    Some(answer) => return answer.map_err(|_| Lost::Interrupted),
+                    Some(answer) => return answer.map_err(Lost::from),
                     None => is_slow = true,
                 },
                 () = &mut cancel, if !is_canceled => {

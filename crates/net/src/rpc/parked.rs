@@ -45,7 +45,7 @@ impl ParkedAnswer {
     ///
     /// # Errors
     /// `source` has failed.
-    pub(super) async fn store(mut source: impl AsyncRead + Unpin, dir: &Path) -> io::Result<Option<ParkedAnswer>> {
+    pub async fn store(mut source: impl AsyncRead + Unpin, dir: &Path) -> io::Result<Option<ParkedAnswer>> {
         let dir = dir.to_owned();
         let mut file = spawn_blocking(move || tempfile::tempfile_in(dir)).await?;
         let mut bytes = 0;

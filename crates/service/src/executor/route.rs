@@ -95,6 +95,8 @@ pub(super) struct Routing {
     written: WrittenShards,
     /// The answer to a call of the current command was lost.
     is_uncertain: bool,
+    /// The shards for whose last answer this node had no memory.
+    shards_without_room: Vec<u32>,
     /// See [`Executor::limit_to_shard`].
     pub(super) limit: Option<keyspace::Share>,
 }
@@ -112,6 +114,8 @@ pub(super) struct Dispatcher<'e> {
     /// The memory for copying the replies of the last calls to the output. The next call or flush gives it up, because a later
     /// answer could otherwise wait for it in vain.
     copy_promises: Vec<std::sync::Arc<budget::Promise>>,
+    /// The large last replies of the last calls, each with its shard; see [`calls::park_last_reply`].
+    parked_replies: Vec<(u32, net::rpc::ParkedAnswer)>,
 }
 
 impl Executor {
@@ -125,6 +129,7 @@ impl Executor {
             was_revoked: false,
             decision: None,
             copy_promises: Vec::new(),
+            parked_replies: Vec::new(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::Dispatcher;
 use super::scripts::call_with_scripts;
+use crate::Server;
 use crate::executor::{Executor, NO_LEADER, Origin, root};
 use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
@@ -18,6 +19,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use keyspace::Needs;
 use net::future::BoxFuture;
+use net::rpc::ParkedAnswer;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure, Outcome, S3Context, spelling};
 use routing::large::LargeCommand;
@@ -40,9 +42,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 const BLOCKED_AFTER: Duration = Duration::from_secs(3);
 /// [`Call::commands`] is in the call, and in its frame.
 pub(super) const COPY_COUNT: usize = 2;
-/// A client may keep replies in this part of the memory for answers while it waits for further ones. With more, a few clients could fill
-/// the memory, and each would wait in vain.
-pub(super) const EARLY_MEMORY_DIVISOR: usize = 16;
 /// The shard of a client that waits for a call. No loss of leadership on this node closes it.
 pub(in crate::executor) const NO_SHARD: u32 = u32::MAX;
 
@@ -93,6 +92,9 @@ impl Retries {
     /// The error for a shard that has had no leader for too long.
     pub(super) fn timed_out(&self, executor: &Executor, shard: u32) -> Option<Error> {
         let shards = executor.server.shards();
+        if executor.routing.as_ref().is_some_and(|routing| routing.shards_without_room.contains(&shard)) {
+            return self.has_failed_for(LEADER_WAIT_MAX).then_some(engine::room::EXHAUSTED);
+        }
         if shard == 0 && executor.uses_whole_database() {
             return self.has_failed_for(LEADER_WAIT_MAX).then_some(Error::text(NO_LEADER));
         }
@@ -340,10 +342,23 @@ impl Dispatcher<'_> {
             let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
             let abandoned =
                 revoked_or(sent.as_ref(), self.executor.await_abandonment(since_ns, self.transport)).shared();
-            let called =
-                join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts, abandoned.clone())));
+            let parked = parking_lot::Mutex::new(Vec::new());
+            let (server, replies) = (&server, &parked);
+            let called = join_all(calls.iter().map(|call| {
+                let abandoned = abandoned.clone();
+                async move {
+                    let mut called = call_with_scripts(server, call, scripts, abandoned).await;
+                    if call.shares_reply_memory && has_large_reply(&called) {
+                        let reply = Box::pin(park_last_reply(server, &mut called)).await;
+                        replies.lock().extend(reply.map(|reply| (call.shard, reply)));
+                    }
+                    called
+                }
+            }));
             let _held = client.hold();
-            await_answers(&client, sent.as_ref().or(self.decision.as_ref()), pin!(called)).await?
+            let called = await_answers(&client, sent.as_ref().or(self.decision.as_ref()), pin!(called)).await?;
+            self.parked_replies = std::mem::take(&mut parked.lock());
+            called
         };
         if is_revoked() {
             // A blocked command has taken nothing, and blocks again after the pause.
@@ -389,6 +404,12 @@ impl Dispatcher<'_> {
     }
 
     fn note_result(&mut self, call: &Call, called: &Called) -> Result<(), End> {
+        if let Err(Failure::NoRoom) = called {
+            let shards = &mut self.executor.routing.get_or_insert_default().shards_without_room;
+            shards.extend((!shards.contains(&call.shard)).then_some(call.shard));
+        } else if let Some(routing) = &mut self.executor.routing {
+            routing.shards_without_room.retain(|shard| *shard != call.shard);
+        }
         let is_cut_off = matches!(called, Err(Failure::Silent)) && call.shard == 0 && self.executor.is_resident();
         let is_lost = matches!(
             called,
@@ -410,9 +431,7 @@ impl Dispatcher<'_> {
         }
         let Ok((node, Answer { version: Some(version), term, replies, .. })) = called else { return Ok(()) };
         if budget::UNCOUNTED_BYTES_MAX < replies.len() {
-            // As for a write on this node, the client gets time to read the reply, even beyond `maxmemory-clients`.
-            self.executor.scratch.memory.reservation().protect(true);
-            self.executor.scratch.memory.count(replies.len());
+            self.protect_reply(replies.len());
         }
         self.executor.session.written_version = *version;
         let routing = self.executor.routing.get_or_insert_default();
@@ -423,6 +442,12 @@ impl Dispatcher<'_> {
             routing.written.add(call.shard, share, (call.level == Level::One).then_some((*node, *term)));
         }
         Ok(())
+    }
+
+    /// As for a write on this node, the client gets time to read the reply, even beyond `maxmemory-clients`.
+    pub(super) fn protect_reply(&mut self, bytes: usize) {
+        self.executor.scratch.memory.reservation().protect(true);
+        self.executor.scratch.memory.count(bytes);
     }
 
     /// Keeps the memory for the copy of an answer beyond the answer, whose replies the caller takes out.
@@ -472,6 +497,25 @@ impl Dispatcher<'_> {
         }
         out
     }
+}
+
+pub(super) fn has_large_reply(called: &Called) -> bool {
+    called.as_ref().is_ok_and(|(_, answer)| answer.last().is_some_and(|last| budget::UNMEASURED_BYTES_MAX < last.len()))
+}
+
+/// Moves the last reply of an answer to a file, and leaves an empty one. Only that one can be large, because a shard stops after it.
+///
+/// The reply may have to wait for those of other shards, and these for memory. If it kept its own meanwhile, several clients could wait
+/// for each other. It stays in the answer if the disk refuses it.
+pub(super) async fn park_last_reply(server: &Server, called: &mut Called) -> Option<ParkedAnswer> {
+    let (_, answer) = called.as_mut().ok()?;
+    let last = answer.last()?;
+    let start = answer.ends.last()? - last.len();
+    let parked = ParkedAnswer::store(last, &server.settings.data_dir()).await.ok()??;
+    answer.replies = answer.replies[..start].to_vec();
+    *answer.ends.last_mut()? = start;
+    answer.copy_promise = None;
+    Some(parked)
 }
 
 pub(super) fn take_copy_promise(called: &mut Called) -> Option<Arc<budget::Promise>> {

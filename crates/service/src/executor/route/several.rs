@@ -28,11 +28,10 @@ use wire::value::Value;
 /// How long a command that needs only some shards waits for the others.
 const OPTIONAL_WAIT_MAX: Duration = Duration::from_millis(300);
 
-/// Whether a read drops its large replies, and asks all shards again. A lost answer may have lacked their memory. If a shard only has
-/// no leader, the others are not asked again.
+/// Whether a read drops its large replies, and asks all shards again. Another answer may have lacked their memory.
 fn must_restart(called: &[Called], earlier: &[Arc<budget::Promise>], flags: Flags) -> bool {
     only_reads(flags)
-        && called.iter().any(|one| matches!(one, Err(Failure::Unknown)))
+        && called.iter().any(|one| matches!(one, Err(Failure::NoRoom)))
         && (!earlier.is_empty() || called.iter().flatten().any(|(_, answer)| answer.copy_promise.is_some()))
 }
 
@@ -160,7 +159,9 @@ impl Dispatcher<'_> {
             retries.pause(self.executor).await?;
         }
         if let Some((_, error)) = missing.first().filter(|_| !is_optional || values.is_empty()) {
-            let others: Vec<String> = missing[1..].iter().map(|(shard, _)| shard.to_string()).collect();
+            let is_down = |error: &engine::Error| error.reply().starts_with("CLUSTERDOWN");
+            let others = missing[1..].iter().filter(|(_, other)| is_down(error) && is_down(other));
+            let others: Vec<String> = others.map(|(shard, _)| shard.to_string()).collect();
             let others = if others.is_empty() || self.executor.connection.is_abandoned {
                 String::new()
             } else {

@@ -2,7 +2,7 @@
 
 use super::Ended;
 use crate::executor::route::Dispatcher;
-use crate::executor::route::calls::{Called, EARLY_MEMORY_DIVISOR, Retries};
+use crate::executor::route::calls::{Called, Retries};
 use crate::executor::route::transaction::RemoteWatch;
 use crate::socket::End;
 use base::slot::slot_of;
@@ -43,6 +43,9 @@ pub(super) enum Failed {
 /// A transaction keeps the replies of one shard while it waits for memory for those of the next. If several did that with large
 /// replies, they could wait for each other. So only the one that has this lock does.
 pub(super) static LARGE_REPLIES: Mutex<()> = Mutex::const_new(());
+
+/// Replies in this part of the memory for answers do not count as large.
+const SMALL_REPLIES_DIVISOR: usize = 16;
 
 pub(super) type Turn = MutexGuard<'static, ()>;
 
@@ -357,7 +360,7 @@ impl<'a> Attempt<'a> {
         if bytes_max.max(budget::UNMEASURED_BYTES_MAX) < bytes {
             return Err(Failed::Final(Ended::Refused(engine::room::EXHAUSTED)));
         }
-        if (bytes_max / EARLY_MEMORY_DIVISOR).max(budget::UNMEASURED_BYTES_MAX) < bytes && self.turn.is_none() {
+        if (bytes_max / SMALL_REPLIES_DIVISOR).max(budget::UNMEASURED_BYTES_MAX) < bytes && self.turn.is_none() {
             self.turn = Some(LARGE_REPLIES.try_lock().map_err(|_| Failed::Crowded)?);
         }
         Ok(())
@@ -367,7 +370,7 @@ impl<'a> Attempt<'a> {
         let answer = match called {
             Ok((_, answer)) => answer,
             Err(Failure::NotSent) => return Status::Refused,
-            Err(Failure::Unknown | Failure::Silent) => return Status::Unknown,
+            Err(Failure::Unknown | Failure::Silent | Failure::NoRoom) => return Status::Unknown,
         };
         let ended = match (answer.outcome, answer.last()) {
             (Outcome::Refused, _) => return Status::Refused,

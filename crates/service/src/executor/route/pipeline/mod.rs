@@ -76,7 +76,7 @@ struct Item {
     /// Set while its reply waits for an earlier one of another shard.
     reply: Option<Bytes>,
     straying: Straying,
-    /// Its reply has exceeded a share of this node's memory, so no other shard is called together with it.
+    /// Its reply has exceeded a share of this node's memory, so no other shard is called together with it. Or it waits in a file.
     is_large: bool,
 }
 

@@ -6,20 +6,32 @@
 
 use super::{Item, Pipeline, Straying, is_quick};
 use crate::executor::route::Dispatcher;
-use crate::executor::route::calls::{Called, EARLY_MEMORY_DIVISOR, Retries, UNCERTAIN, only_reads};
+use crate::executor::route::calls::{Called, Retries, UNCERTAIN, has_large_reply, only_reads, park_last_reply};
+use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
 use base::{DbId, Reader};
 use bytes::Bytes;
 use engine::Scope;
 use engine::receipts::leaves_receipt;
+use net::rpc::ParkedAnswer;
 use routing::call::{Call, Failure, Outcome};
 use sharding::ShardMap;
+use std::collections::BTreeMap;
+use tokio::time::timeout;
 use wire::args::Ranges;
 
 /// Once replies have this many bytes, they are sent before the next round.
 const FLUSH_BYTES: usize = 256 << 10;
 /// While this many bytes of replies wait for an earlier one, only the shard of that one is asked.
 const EARLY_BYTES_MAX: usize = 4 << 20;
+
+/// The replies that wait in files, by the start of their command. Their items have an empty reply.
+type ParkedReplies = BTreeMap<usize, ParkedReply>;
+
+struct ParkedReply {
+    file: ParkedAnswer,
+    is_of_write: bool,
+}
 
 impl Item {
     /// Reads its arguments into `ranges`, and returns the bytes to which they refer.
@@ -30,7 +42,8 @@ impl Item {
 
 /// The shards to call next, each with the indexes of its commands. Empty if the first command is no longer for one shard.
 fn next_round(items: &[Item], map: &ShardMap, db: DbId) -> Vec<(u32, Vec<usize>)> {
-    let is_crowded = EARLY_BYTES_MAX < items.iter().filter_map(|item| item.reply.as_ref()).map(Bytes::len).sum();
+    let is_crowded = EARLY_BYTES_MAX < items.iter().filter_map(|item| item.reply.as_ref()).map(Bytes::len).sum()
+        || items.iter().any(|item| item.is_large && item.reply.is_some());
     let (kinds, mut parts) = (map.kinds(), Vec::<(u32, Vec<usize>)>::new());
     let mut only_shard = None;
     for (index, item) in items.iter().enumerate().filter(|(_, item)| item.reply.is_none()) {
@@ -55,6 +68,11 @@ fn next_round(items: &[Item], map: &ShardMap, db: DbId) -> Vec<(u32, Vec<usize>)
         }
     }
     parts
+}
+
+/// Whether another command without a reply precedes one of these.
+fn has_gap(items: &[Item], part: &[usize]) -> bool {
+    part.last().is_some_and(|last| items[..*last].iter().filter(|item| item.reply.is_none()).count() + 1 != part.len())
 }
 
 /// Stores the replies to the commands of one call. Returns false if the outcome of a write is unknown.
@@ -83,21 +101,50 @@ impl Dispatcher<'_> {
     /// Runs the items, and appends their replies.
     pub(super) async fn send_to_shards(&mut self, Pipeline { commands, items, .. }: &mut Pipeline) -> Result<(), End> {
         let (mut retries, mut done) = (Retries::new(self.executor), 0);
+        let mut parked = ParkedReplies::new();
         while done < items.len() {
-            let is_known = self.run_round(commands, &mut items[done..], &mut retries).await?;
+            let is_known = self.run_round(commands, &mut items[done..], &mut parked, &mut retries).await?;
             let now_ns = env::monotonic_ns();
             while let Some(reply) = items.get_mut(done).and_then(|item| item.reply.take()) {
                 self.executor.out.extend_from_slice(&reply);
+                if parked.contains_key(&items[done].bytes.start) {
+                    Box::pin(self.append_parked(&items[done], &mut parked)).await?;
+                }
                 self.executor.client.end_command(now_ns);
                 done += 1;
                 self.since_ns = None;
             }
             if !is_known || (done < items.len() && FLUSH_BYTES <= self.executor.out.len()) {
-                self.flush().await?;
+                self.flush_before(&parked).await?;
             }
             if !is_known {
                 return Err(End::Io);
             }
+        }
+        Ok(())
+    }
+
+    /// Sends the replies so far. An eviction meanwhile would lose the parked reply to a write.
+    async fn flush_before(&mut self, parked: &ParkedReplies) -> Result<(), End> {
+        if parked.values().any(|reply| reply.is_of_write) {
+            self.protect_reply(self.executor.out.len());
+        }
+        self.flush().await
+    }
+
+    /// Appends the parked reply of an item. The earlier ones are sent first, because it may need their memory.
+    async fn append_parked(&mut self, item: &Item, parked: &mut ParkedReplies) -> Result<(), End> {
+        self.flush_before(parked).await?;
+        let ParkedReply { file, is_of_write } = parked.remove(&item.bytes.start).expect("the item has a parked reply");
+        let load =
+            async { if is_of_write { file.load().await } else { timeout(LEADER_WAIT_MAX, file.load()).await.ok()? } };
+        let loaded = self.executor.client.unless_aborted(load).await.ok_or(End::Killed)?;
+        let (reply, _promise) = loaded.unzip();
+        let reply = reply
+            .unwrap_or_else(|| self.refusal_of(item, &if is_of_write { UNCERTAIN } else { engine::room::EXHAUSTED }));
+        self.executor.out.extend_from_slice(&reply);
+        if is_of_write {
+            self.protect_reply(self.executor.out.len());
         }
         Ok(())
     }
@@ -117,7 +164,13 @@ impl Dispatcher<'_> {
 
     /// Sends each shard its commands that have no reply, and stores the replies. Returns false if the outcome of a write is
     /// unknown, and the client would repeat no other write along with it.
-    async fn run_round(&mut self, commands: &[u8], items: &mut [Item], retries: &mut Retries) -> Result<bool, End> {
+    async fn run_round(
+        &mut self,
+        commands: &[u8],
+        items: &mut [Item],
+        parked: &mut ParkedReplies,
+        retries: &mut Retries,
+    ) -> Result<bool, End> {
         let (map, db) = (self.executor.server.shards().map(), self.executor.session.db);
         if map.kinds().is_spread(db) {
             self.find_straying(commands, items);
@@ -134,10 +187,7 @@ impl Dispatcher<'_> {
             item.reply = reply.map(Bytes::from);
             return Ok(item.reply.is_some());
         }
-        let has_gap = |part: &[usize]| {
-            items[..part[part.len() - 1]].iter().filter(|item| item.reply.is_none()).count() + 1 != part.len()
-        };
-        let may_be_early = 1 < parts.len() || has_gap(&parts[0].1);
+        let may_be_early = 1 < parts.len() || has_gap(items, &parts[0].1);
         let call = |(shard, part): &(u32, Vec<usize>)| {
             assert!(
                 part.iter().all(|index| items[*index].reply.is_none()),
@@ -146,11 +196,8 @@ impl Dispatcher<'_> {
             let mut call = self.new_call(*shard, items[part[0]].resolved.spec.flags);
             call.is_quick = self.executor.is_resident();
             call.shares_reply_memory = may_be_early;
-            // A larger reply is asked for again when it is the next one. That is impossible for a script that has published.
-            let is_limited = may_be_early && part.iter().all(|index| is_quick(items[*index].resolved.spec));
-            // All answers of a round are in memory at once.
-            let divisor = parts.len() * if is_limited { EARLY_MEMORY_DIVISOR } else { 1 };
-            call.reply_bytes_max = call.reply_bytes_max.map(|bytes| bytes / divisor);
+            // All answers of a round may be in memory at once.
+            call.reply_bytes_max = call.reply_bytes_max.map(|bytes| bytes / parts.len());
             for item in part.iter().map(|index| &items[*index]) {
                 call.reads_anywhere &=
                     self.executor.session.needs(item.resolved.spec.flags) == keyspace::Needs::AnyNode;
@@ -167,6 +214,19 @@ impl Dispatcher<'_> {
         let follows_write = self.executor.follows_write();
         let (mut refused, mut uncertain, part_count) = (Vec::new(), Vec::new(), parts.len());
         for (mut called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
+            let answered = &part[..called.as_ref().map_or(0, |(_, answer)| answer.ends.len().min(part.len()))];
+            // Of several calls, each has done this on arrival.
+            let file = if part_count == 1 && has_large_reply(&called) && has_gap(items, answered) {
+                Box::pin(park_last_reply(&self.executor.server, &mut called)).await
+            } else {
+                self.parked_replies.extract_if(.., |(of, _)| *of == shard).next().map(|(_, reply)| reply)
+            };
+            if let (Some(file), Some(index)) = (file, answered.last()) {
+                let item = &mut items[*index];
+                item.is_large = true;
+                parked
+                    .insert(item.bytes.start, ParkedReply { file, is_of_write: !only_reads(item.resolved.spec.flags) });
+            }
             self.keep_copy_promise(&mut called);
             let is_too_large = called.as_ref().is_ok_and(|(_, answer)| answer.outcome == Outcome::TooLarge);
             if !store_replies(items, &part, called) {
