@@ -110,8 +110,9 @@ def test_large_replies_of_interleaved_shards_come_in_order(clients, keys):
 
 def test_commands_get_oom_while_a_paused_transaction_has_their_memory(nodes, clients, keys):
     (near, far), (read, written, other) = clients, keys
-    fill(near, read, 400)
-    fill(near, other, 450)
+    # The second list fits beside the first one, but not beside the memory that is promised for its copy.
+    fill(near, read, 600)
+    fill(near, other, 400)
     small = f"{{{read}}}small"
     fill(near, small, 60)
 
@@ -119,7 +120,7 @@ def test_commands_get_oom_while_a_paused_transaction_has_their_memory(nodes, cli
         return client.pipeline([("MULTI",), ("LRANGE", key, 0, -1), ("INCR", f"{{{written}}}{key}"), ("EXEC",)])[-1]
 
     def has_its_reply():
-        return 35 << 20 < int(nodes[1].info("memory")["used_memory_rss"]) - idle_bytes
+        return 50 << 20 < int(nodes[1].info("memory")["used_memory_rss"]) - idle_bytes
 
     idle_bytes = int(nodes[1].info("memory")["used_memory_rss"])
     assert near.call("CLIENT", "PAUSE", 50_000, "WRITE") == b"OK"
@@ -130,7 +131,7 @@ def test_commands_get_oom_while_a_paused_transaction_has_their_memory(nodes, cli
         refusals = at_once(nodes[1], lambda client, number: uses[number](client), count=2)
     finally:
         assert near.call("CLIENT", "UNPAUSE") == b"OK"
-    assert first.result() == [[ELEMENT] * 400, 1]
+    assert first.result() == [[ELEMENT] * 600, 1]
     assert [str(reply)[:200] for reply in refusals if not is_out_of_memory(reply)] == []
     assert transact(far, small) == [[ELEMENT] * 60, 1]
 
