@@ -111,7 +111,7 @@ def test_large_replies_of_interleaved_shards_come_in_order(clients, keys):
 def test_commands_get_oom_while_a_paused_transaction_has_their_memory(nodes, clients, keys):
     (near, far), (read, written, other) = clients, keys
     # The second list fits beside the first one, but not beside the memory that is promised for its copy.
-    fill(near, read, 600)
+    fill(near, read, 500)
     fill(near, other, 400)
     small = f"{{{read}}}small"
     fill(near, small, 60)
@@ -119,20 +119,25 @@ def test_commands_get_oom_while_a_paused_transaction_has_their_memory(nodes, cli
     def transact(client, key):
         return client.pipeline([("MULTI",), ("LRANGE", key, 0, -1), ("INCR", f"{{{written}}}{key}"), ("EXEC",)])[-1]
 
-    def has_its_reply():
-        return 50 << 20 < int(nodes[1].info("memory")["used_memory_rss"]) - idle_bytes
+    def resident_mib():
+        return int(nodes[1].info("memory")["used_memory_rss"]) >> 20
 
-    idle_bytes = int(nodes[1].info("memory")["used_memory_rss"])
-    assert near.call("CLIENT", "PAUSE", 50_000, "WRITE") == b"OK"
+    wait_until(lambda: resident_mib() < 48, "the node has returned its free memory")
+    assert near.call("CLIENT", "PAUSE", 90_000, "WRITE") == b"OK"
     try:
         first = Background(transact, far, read)
-        wait_until(has_its_reply, "the first transaction has read its list")
-        uses = [lambda client: client.call("LRANGE", other, 0, -1), lambda client: transact(client, small)]
-        refusals = at_once(nodes[1], lambda client, number: uses[number](client), count=2)
+        wait_until(lambda: 70 < resident_mib(), "the transaction has got its list")
+        with nodes[1].connect() as client:
+            assert client.call("SELECT", DB) == b"OK"
+            refusal = client.call("LRANGE", other, 0, -1)
+            assert is_out_of_memory(refusal), str(refusal)[:200]
+            assert is_out_of_memory(transact(client, small)), "its reply fits, but it does not get the turn"
+            # By now, the node has returned what it has freed, so the leader expects this reply to fit.
+            refusal = client.call("LRANGE", other, 0, -1)
+            assert is_out_of_memory(refusal), str(refusal)[:200]
     finally:
         assert near.call("CLIENT", "UNPAUSE") == b"OK"
-    assert first.result() == [[ELEMENT] * 600, 1]
-    assert [str(reply)[:200] for reply in refusals if not is_out_of_memory(reply)] == []
+    assert first.result() == [[ELEMENT] * 500, 1]
     assert transact(far, small) == [[ELEMENT] * 60, 1]
 
 
