@@ -168,7 +168,6 @@ def test_a_single_node_loses_only_the_unreadable_value_and_only_for_a_while(star
     values = {str(number): content(str(number), 1000) for number in range(400)}
     assert {server.call("SET", key, value) for key, value in values.items()} == {b"OK"}
     spill(server)
-    assert server.call("SAVE") == b"OK"
     blocks.add_contents(["200"])
     scrub(server)
     lost = [key for key, value in values.items() if server.call("GET", key) != value]

@@ -143,7 +143,6 @@ def test_pending_entries_and_filters_are_repaired(start_cluster):
     reads = [("XPENDING", "jobs", "working", "-", "+", 1000, consumer), ("BF.MEXISTS", "filter", *range(2000))]
     pending, flags = call_in(leader, 0, reads)
     spill(leader)
-    assert leader.call("SAVE") == b"OK"
     # This hits every page.
     for segment, data in contents(leader.dir, "journal/*.seg").items():
         for offset in range(100, len(data.rstrip(b"\0")) - 100, 2000):

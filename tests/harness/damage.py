@@ -56,7 +56,7 @@ def damage(directory: Path, names: Iterable[str], *, heads: bool = False) -> int
 
 
 def spill(*servers: Server) -> None:
-    """Moves all values and pages out of memory. They stay on disk until they are read."""
+    """Moves all values and pages into the files. They stay there until they are read."""
 
     def is_cold(server: Server) -> bool:
         return int(server.info("memory")["used_memory"]) < COLD_BYTES_MAX
@@ -65,6 +65,8 @@ def spill(*servers: Server) -> None:
         assert server.call("CONFIG", "SET", "maxmemory", 1) == b"OK"
         wait_until(functools.partial(is_cold, server), "the values leave memory")
         assert server.call("CONFIG", "SET", "maxmemory", "64mb") == b"OK"
+        # The last pages may still be in the journal's buffer.
+        assert server.call("SAVE") == b"OK"
 
 
 def persistence(server: Server, field: str) -> int:

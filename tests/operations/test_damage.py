@@ -18,7 +18,6 @@ def start_cold(start_server):
     with server.connect() as client:
         client.pipeline(commands)
     spill(server)
-    assert server.call("SAVE") == b"OK"
     server.restart()
     return server
 
