@@ -131,14 +131,14 @@ def test_commands_get_oom_while_a_paused_transaction_has_their_memory(nodes, cli
             assert client.call("SELECT", DB) == b"OK"
             refusal = client.call("LRANGE", other, 0, -1)
             assert is_out_of_memory(refusal), str(refusal)[:200]
-            assert is_out_of_memory(transact(client, small)), "its reply fits, but it does not get the turn"
+            second = Background(lambda: at_once(nodes[1], lambda client, _: transact(client, small), count=1))
             # By now, the node has returned what it has freed, so the leader expects this reply to fit.
             refusal = client.call("LRANGE", other, 0, -1)
             assert is_out_of_memory(refusal), str(refusal)[:200]
     finally:
         assert near.call("CLIENT", "UNPAUSE") == b"OK"
     assert first.result() == [[ELEMENT] * 500, 1]
-    assert transact(far, small) == [[ELEMENT] * 60, 1]
+    assert second.result() == [[[ELEMENT] * 60, 1]], "it has waited for its turn"
 
 
 def at_once(node, use, count=6):
@@ -225,3 +225,32 @@ def test_the_merged_replies_of_several_clients_stay_within_the_limit(nodes, clie
     outcomes = [outcome for _ in range(3) for outcome in at_once(nodes[1], read, count=10)]
     assert outcomes.count("closed") <= evicted_count() - before, "only `maxmemory-clients` closes a connection"
     assert sorted(far.pipeline(commands)[-1]) == wanted, "one client gets its reply"
+
+
+@pytest.mark.parametrize("counts", [(80, 80), (200, 80), (80, 200)])
+def test_many_transactions_with_moderate_replies_do_not_wait_for_each_other(tmp_path, counts):
+    """On this node, 8 MB are a small part of the memory. The replies of all clients together exceed it."""
+    limit_bytes, client_count = 2 * LIMIT_BYTES, 3200 // max(counts)
+    with Cluster("--shard-copies 1 --cluster-balance no --compression none", size=1) as cluster:
+        spread(cluster, DB, 2)
+        small = cluster.add(confined_program(tmp_path, limit_bytes))
+        large = stabilize(cluster).nodes[0]
+        tags = [key_in(shard) for shard in shards_of(large, DB)]
+        lists = [[f"{{{tag}}}{number}" for tag in tags] for number in range(client_count)]
+        with enforced(small, limit_bytes), large.connect() as near:
+            assert near.call("SELECT", DB) == b"OK"
+            for own in lists:
+                for key, count in zip(own, counts, strict=True):
+                    fill(near, key, count)
+
+            def pop(client, number):
+                reply = client.pipeline([("MULTI",), *(("LPOP", key, 400) for key in lists[number]), ("EXEC",)])[-1]
+                assert is_out_of_memory(reply) or reply == [[ELEMENT] * count for count in counts], str(reply)[:200]
+                return not is_out_of_memory(reply)
+
+            # During the pause, each transaction finds all memory free.
+            assert near.call("CLIENT", "PAUSE", 1000, "WRITE") == b"OK"
+            have_popped = at_once(small, pop, client_count)
+            assert any(have_popped)
+            for own, has_popped in zip(lists, have_popped, strict=True):
+                assert tuple(near.call("LLEN", key) for key in own) == ((0, 0) if has_popped else counts)

@@ -42,10 +42,9 @@ pub(super) enum Failed {
 
 /// A transaction keeps the replies of one shard while it waits for memory for those of the next. If several did that with large
 /// replies, they could wait for each other. So only the one that has this lock does.
+///
+/// A transaction waits for this lock only between attempts, when it has locked no key.
 pub(super) static LARGE_REPLIES: Mutex<()> = Mutex::const_new(());
-
-/// Replies in this part of the memory for answers do not count as large.
-const SMALL_REPLIES_DIVISOR: usize = 16;
 
 pub(super) type Turn = MutexGuard<'static, ()>;
 
@@ -360,7 +359,7 @@ impl<'a> Attempt<'a> {
         if bytes_max.max(budget::UNMEASURED_BYTES_MAX) < bytes {
             return Err(Failed::Final(Ended::Refused(engine::room::EXHAUSTED)));
         }
-        if (bytes_max / SMALL_REPLIES_DIVISOR).max(budget::UNMEASURED_BYTES_MAX) < bytes && self.turn.is_none() {
+        if budget::UNMEASURED_BYTES_MAX < bytes && self.turn.is_none() {
             self.turn = Some(LARGE_REPLIES.try_lock().map_err(|_| Failed::Crowded)?);
         }
         Ok(())

@@ -14,7 +14,7 @@ mod copies;
 mod parts;
 mod probes;
 
-use self::attempt::{Attempt, Failed, LARGE_REPLIES};
+use self::attempt::{Attempt, Failed, LARGE_REPLIES, Turn};
 use super::calls::{COPY_COUNT, Retries};
 use super::transaction::{Reach, RemoteWatch};
 use crate::executor::calls::ranges_of;
@@ -34,17 +34,15 @@ use engine::route::Data;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
 use std::collections::BTreeSet;
-use std::time::Duration;
-use tokio::time::timeout;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 use wire::args::Args;
 use wire::reply::Reply;
 
 /// How long locks outlast a coordinator that has failed. An attempt that takes longer is repeated with twice the time.
 const LEASE_MS_MIN: u64 = 2000;
 const LEASE_MS_MAX: u64 = 1 << 20;
-
-/// How long a transaction waits for [`LARGE_REPLIES`], whose owner may itself wait for a lock or a pause.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 
 const ARRAY_HEAD_BYTES_MAX: usize = 24;
 
@@ -230,6 +228,20 @@ impl Dispatcher<'_> {
         self.run_attempts(job, false).await
     }
 
+    /// Waits for [`LARGE_REPLIES`], unless the connection is killed.
+    async fn wait_for_turn(&mut self) -> Result<Turn, End> {
+        // The owner may need the memory of the earlier replies.
+        self.flush().await?;
+        let (client, mut turn) = (&self.executor.client, pin!(LARGE_REPLIES.lock()));
+        poll_fn(|ctx| {
+            if client.is_killed(ctx) {
+                return Poll::Ready(Err(End::Killed));
+            }
+            turn.as_mut().poll(ctx).map(Ok)
+        })
+        .await
+    }
+
     async fn run_attempts(&mut self, mut job: Job<'_>, is_of_worker: bool) -> Result<Ended, End> {
         let (mut retries, mut lease_ms, mut is_first) = (Retries::new(self.executor), LEASE_MS_MIN, true);
         let (mut script_slots, mut needs_turn) = (BTreeSet::new(), false);
@@ -238,11 +250,14 @@ impl Dispatcher<'_> {
             if writes {
                 self.wait_out_pause().await?;
             }
-            let turn =
-                if needs_turn { Box::pin(timeout(TURN_WAIT_MAX, LARGE_REPLIES.lock())).await.ok() } else { None };
-            if needs_turn && turn.is_none() {
-                return Ok(Ended::Refused(engine::room::EXHAUSTED));
-            }
+            let turn = if needs_turn {
+                match Box::pin(self.wait_for_turn()).await {
+                    Ok(turn) => Some(turn),
+                    Err(end) => return self.executor.refusal_after(end).map(Ended::Refused),
+                }
+            } else {
+                None
+            };
             let begun = tokio::time::Instant::now();
             let mut attempt = Attempt::new(self.reborrow(), job.db, lease_ms);
             (attempt.is_of_worker, attempt.turn) = (is_of_worker, turn);
