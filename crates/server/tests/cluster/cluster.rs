@@ -245,6 +245,12 @@ impl Cluster {
         }
     }
 
+    /// Lets the next stop of a node wait for its requests, however busy the machine is.
+    pub fn prolong_drain(&self, node: usize) {
+        let changed = self.runs[&node].settings.set(&[("drain-timeout", (WAIT_MAX / 2).as_secs().to_string())]);
+        changed.expect("the timeout is valid");
+    }
+
     /// Cuts the power of a node.
     pub fn crash(&mut self, node: usize) {
         let run = self.runs.get_mut(&node).expect("the node runs");

@@ -48,7 +48,8 @@ fn run(cluster_count: usize, rounds: impl IntoIterator<Item = Round>) {
     run_on(Setup::Simulated, cluster_count, rounds);
 }
 
-/// Runs rounds on several clusters at a time, because a round mostly waits for elections and leases.
+/// Runs rounds on several clusters at a time. That suits rounds with few operations, which mostly wait for elections and leases.
+/// A round with all operations keeps two cores busy, so a second cluster would prolong its outage.
 fn run_on(setup: Setup, cluster_count: usize, rounds: impl IntoIterator<Item = Round>) {
     let rounds = Arc::new(Mutex::new(Vec::from_iter(rounds)));
     let work = |rounds: Arc<Mutex<Vec<Round>>>| async move {
@@ -105,12 +106,12 @@ fn at_each_step(fault: Fault, (entry, victim): (Role, Role)) -> Round {
 
 #[test]
 fn any_node_may_crash_at_any_step() {
-    run(2, POSITIONS.map(|position| at_each_step(Fault::Crash, position)));
+    run(1, POSITIONS.map(|position| at_each_step(Fault::Crash, position)));
 }
 
 #[test]
 fn any_node_may_pause_at_any_step() {
-    run(2, POSITIONS.map(|position| at_each_step(Fault::Pause, position)));
+    run(1, POSITIONS.map(|position| at_each_step(Fault::Pause, position)));
 }
 
 #[test]

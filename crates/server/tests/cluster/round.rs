@@ -532,6 +532,7 @@ impl Round {
                 return cluster.stop(victim).await;
             }
             Fault::Drain => {
+                cluster.prolong_drain(victim);
                 let mut idle = cluster.dialer(victim).client(0).await;
                 let release = async {
                     idle.read().await.expect_err("the drain closes an idle connection");
