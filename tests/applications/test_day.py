@@ -9,6 +9,7 @@ from tests.harness.nodejs import node_program
 
 
 @pytest.mark.long
+@pytest.mark.serial  # Beside browsers, a Celery worker can exceed the ten seconds for a TLS handshake.
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(not (shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy")), reason="needs haproxy")
 @pytest.mark.parametrize("layout", ["whole", "spread"])
