@@ -18,6 +18,8 @@ pub enum Error {
     ServerNotReady { server: &'static str, log: PathBuf },
     /// The server closed a connection in the middle of the load.
     Closed,
+    /// The server has stopped confirming or delivering jobs.
+    Stalled { added: usize, done: usize },
     /// The server answered with an error that the workload does not expect.
     Refused { reply: String },
     /// The server answered, but with another value than the stored one.
@@ -59,6 +61,7 @@ impl fmt::Display for Error {
             Self::ServerDied { server, log } => write!(f, "{server} ended by itself, see {}", log.display()),
             Self::ServerNotReady { server, log } => write!(f, "{server} did not get ready, see {}", log.display()),
             Self::Closed => f.write_str("the server closed a connection under load"),
+            Self::Stalled { added, done } => write!(f, "the run has stalled, with {done} of {added} jobs done"),
             Self::Refused { reply } => write!(f, "the server answered an error: {reply}"),
             Self::WrongAnswer { detail } => write!(f, "wrong answer: {detail}"),
             Self::NotResp { byte } => write!(f, "a reply started with byte {byte:#04x}, which is not RESP"),
@@ -84,6 +87,7 @@ impl std::error::Error for Error {
             | Self::ServerDied { .. }
             | Self::ServerNotReady { .. }
             | Self::Closed
+            | Self::Stalled { .. }
             | Self::Refused { .. }
             | Self::WrongAnswer { .. }
             | Self::NotResp { .. }

@@ -37,6 +37,8 @@ use crate::procfs;
 use crate::setup::{self, Setup};
 use crate::stats::Spread;
 
+/// A run fails if no job is confirmed, or none is done, for this long.
+const STALL_MAX: Duration = Duration::from_mins(1);
 /// How long a read waits before it looks whether the run is over.
 const PATIENCE: Duration = Duration::from_millis(200);
 /// Latencies up to a minute, in microseconds.
@@ -195,6 +197,18 @@ struct Progress {
     is_all: AtomicBool,
     /// When the last job was done, in nanoseconds since the start.
     ended_ns: AtomicU64,
+    /// See [`STALL_MAX`].
+    stall_max: Duration,
+}
+
+impl Progress {
+    /// Fails if the run has waited for too long since `since`.
+    fn check_stall(&self, since: Instant) -> Result<(), Error> {
+        if since.elapsed() < self.stall_max {
+            return Ok(());
+        }
+        Err(Error::Stalled { added: self.added.load(Ordering::Relaxed), done: self.done.load(Ordering::Relaxed) })
+    }
 }
 
 fn measure(server: &Running, broker: Broker, load: Load, time: Duration) -> Result<Sample, Error> {
@@ -205,7 +219,8 @@ fn measure(server: &Running, broker: Broker, load: Load, time: Duration) -> Resu
     let mut consumers = (0..load.connections).map(connected).collect::<Result<Vec<_>, Error>>()?;
     let connected = |_| broker.producer(server.port());
     let mut producers = (0..load.connections).map(connected).collect::<Result<Vec<_>, Error>>()?;
-    let (progress, cpu_before, start) = (Progress::default(), server.cpu_time()?, Instant::now());
+    let progress = Progress { stall_max: STALL_MAX, ..Progress::default() };
+    let (cpu_before, start) = (server.cpu_time()?, Instant::now());
     let (progress, body) = (&progress, vec![b'x'; load.body_bytes]);
     let latencies = thread::scope(|scope| {
         let consuming: Vec<_> = consumers
@@ -284,10 +299,11 @@ fn produce(
             sent.push_back((Instant::now(), free));
             producer.send(std::mem::take(&mut free), body)?;
         }
-        if sent.is_empty() {
-            return Ok(latencies);
-        }
+        let Some(&(oldest, _)) = sent.front() else { return Ok(latencies) };
         let mut count = producer.confirmed()?;
+        if count == 0 {
+            progress.check_stall(oldest)?;
+        }
         free += count;
         while count != 0 {
             let (at, left) = sent.front_mut().expect("only what was sent is confirmed");
@@ -311,6 +327,43 @@ fn consume(consumer: &mut dyn Consumer, start: Instant, progress: &Progress) -> 
         }
         if progress.is_all.load(Ordering::Acquire) && progress.added.load(Ordering::Relaxed) <= done {
             return Ok(());
+        }
+        if count == 0 {
+            progress.check_stall(start + Duration::from_nanos(progress.ended_ns.load(Ordering::Relaxed)))?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Confirms and delivers nothing, and closes the connection after so many waits.
+    struct Silent(u32);
+
+    impl Consumer for Silent {
+        fn take(&mut self) -> Result<usize, Error> {
+            self.0 = self.0.checked_sub(1).ok_or(Error::Closed)?;
+            Ok(0)
+        }
+    }
+
+    impl Producer for Silent {
+        fn send(&mut self, _: usize, _: &[u8]) -> Result<(), Error> {
+            Ok(())
+        }
+
+        fn confirmed(&mut self) -> Result<usize, Error> {
+            self.take()
+        }
+    }
+
+    #[test]
+    fn a_run_without_progress_fails() {
+        let (progress, start) = (Progress::default(), Instant::now());
+        let produced = produce(&mut Silent(10), 3, b"", start + STALL_MAX, &progress).map(drop);
+        for result in [produced, consume(&mut Silent(10), start, &progress)] {
+            assert!(matches!(result, Err(Error::Stalled { added: 3, done: 0 })), "{result:?}");
         }
     }
 }

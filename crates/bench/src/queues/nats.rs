@@ -157,6 +157,8 @@ impl Consumer for Pulls {
     fn take(&mut self) -> Result<usize, Error> {
         self.ask_if_done()?;
         if !self.wire.wait()? {
+            // The request has expired by now, but its status may never come.
+            self.missing = 0;
             return Ok(0);
         }
         let mut done = 0;
@@ -164,7 +166,7 @@ impl Consumer for Pulls {
             // A request ends with a status if fewer messages came.
             let answer_to = answer_to.map(str::to_owned);
             self.wire.take(bytes);
-            self.missing = if is_status { 0 } else { self.missing - 1 };
+            self.missing = if is_status { 0 } else { self.missing.saturating_sub(1) };
             if let Some(subject) = answer_to {
                 self.wire.out.extend_from_slice(format!("PUB {subject} 0\r\n\r\n").as_bytes());
                 done += 1;
@@ -172,5 +174,21 @@ impl Consumer for Pulls {
         }
         self.ask_if_done()?;
         Ok(done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::read_to_string;
+    use std::net::TcpListener;
+
+    #[test]
+    fn a_request_that_expires_without_a_status_is_repeated() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut pulls = Pulls::new(Wire::open(silent.local_addr().unwrap().port(), PATIENCE).unwrap(), 1);
+        assert_eq!([pulls.take().unwrap(), pulls.take().unwrap()], [0, 0]);
+        drop(pulls);
+        assert_eq!(read_to_string(silent.accept().unwrap().0).unwrap().matches("MSG.NEXT").count(), 2);
     }
 }
