@@ -8,7 +8,7 @@ import pytest
 import redis
 import rq
 
-from tests.harness import Refused, free_port, wait_until
+from tests.harness import Background, Refused, free_port, wait_until
 from tests.harness.nodejs import node_program
 from tests.harness.shards import spread
 
@@ -60,6 +60,21 @@ def test_a_cache_evicts_its_own_keys_and_spares_queues(server):
         assert str(added[-1]).startswith("QUOTA")
         assert client.call("QLEN", "jobs") == 1 + sum(not isinstance(reply, Refused) for reply in added)
     assert isinstance(server.call("QUOTA", "SET", "bucket-bytes", "files", 1, "EVICT"), Refused)
+
+
+@pytest.mark.parametrize("change", ["DEL database-bytes 0", "SET database-bytes 0 1gb EVICT", "SET database-bytes 0 1"])
+def test_a_change_of_the_quota_ends_an_eviction_in_progress(server, change):
+    keys = [f"key:{number}" for number in range(100_000)]
+    with server.connect() as client, server.connect() as writer:
+        client.call("MSET", *(word for key in keys for word in (key, "value")))
+        client.call("QUOTA", "SET", "database-bytes", 0, "100k", "EVICT")
+        wait_until(lambda: used_bytes(server) > 100_000, "the usage is measured")
+        write = Background(writer.call, "SET", "new", "value")
+        wait_until(lambda: client.call("DBSIZE") < len(keys), "the eviction has begun")
+        assert client.call("QUOTA", *change.split()) == b"OK"
+        kept_count = client.call("EXISTS", *keys)
+        write.result()
+        assert client.call("EXISTS", *keys) == kept_count
 
 
 # In Lua: how job `n` is added to the key `jobs`, and how a worker takes it.

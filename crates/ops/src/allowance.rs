@@ -213,7 +213,7 @@ fn used_bytes(server: &Server, subject: Subject, sizes_of: fn(&Node) -> DataSize
     let Subject::Database(db) = subject else { return sizes.map(|sizes| sizes.total_bytes).sum() };
     let own_bytes: u64 = sizes.map(|sizes| sizes.db_bytes[usize::from(db)]).sum();
     let bytes = own_bytes + crate::quotas::bytes_in_other_shards(server, DbId(db));
-    let evicts = server.process.users.quotas().evicting_limits().any(|(evicting, _)| evicting.0 == db);
+    let evicts = server.process.users.quotas().evicting_limit(DbId(db)).is_some();
     // Pushes may fill only nine tenths of a quota that refuses.
     if evicts { bytes } else { bytes + bytes / 9 }
 }

@@ -260,11 +260,12 @@ fn keep_overdrafts(main: &Server) {
 }
 
 fn evict_in_spread_databases(main: &Server) {
+    let quotas = main.process.users.quotas();
     for server in main.shards().other_servers().iter().filter(|server| !server.must_forward()) {
         let usage = &server.node.keyspace.usage;
-        for (db, limit) in main.process.users.quotas().evicting_limits() {
+        for (db, _) in quotas.evicting_limits() {
             if server.share().has_db(db) && usage.own_bytes(db) < usage.total_bytes(db) {
-                server.node.evict_for_quota(db, limit);
+                server.node.evict_for_quota(db, || quotas.evicting_limit(db));
             }
         }
     }

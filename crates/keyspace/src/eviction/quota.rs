@@ -58,23 +58,25 @@ impl Keyspace {
         }
     }
 
-    /// Evicts keys of a database until this shard is within its part of `limit`. No partition may be locked.
+    /// Evicts keys of a database until this shard is within its part of the quota. No partition may be locked.
     ///
-    /// `commit` gets each transaction with the number of keys so far. `may_go_on` is also called under the lock of each one.
+    /// `limit` returns the present quota, or `None` to end the eviction. It is also called for each victim, under its lock. `commit` gets
+    /// each transaction with the number of keys so far.
     ///
     /// # Cost
     /// If nothing can be evicted, a search for each second and for each change of the database's size.
     pub fn evict_for_quota(
         &self,
         journal: &Journal,
-        (db, limit): (DbId, u64),
+        db: DbId,
+        limit: impl Fn() -> Option<u64>,
         moment: &Moment,
         spare: &mut Vec<u8>,
-        may_go_on: impl Fn() -> bool,
         mut commit: impl FnMut(Tx<'_>, u64),
     ) -> QuotaEviction {
         let state = &self.victims.quotas[db.index()];
-        let exceeds = || 0 < self.quota_excess(db, limit);
+        let wanted_bytes = || limit().map_or(0, |limit| self.quota_excess(db, limit));
+        let exceeds = || 0 < wanted_bytes();
         let is_full = exceeds();
         let searched_bytes = self.usage.own_bytes(db);
         if !is_full
@@ -91,7 +93,6 @@ impl Keyspace {
             skips_locked: false,
             accepts: &|_, _, _| true,
         };
-        let wanted_bytes = || if may_go_on() { self.quota_excess(db, limit) } else { 0 };
         let mut key_count = 0;
         let end = search.run(wanted_bytes, |id, victims| {
             let begin = Begin { db, now: moment.now, clock: moment.clock, no_touch: true };
@@ -99,7 +100,7 @@ impl Keyspace {
                 return false;
             };
             let before = key_count;
-            for victim in victims.iter().take_while(|_| may_go_on() && exceeds()) {
+            for victim in victims.iter().take_while(|_| exceeds()) {
                 key_count += u64::from(search.evict(&mut tx, victim));
                 self.count_partition(tx.partition(id).expect("it was just locked"), 1 << db.0);
             }

@@ -440,30 +440,30 @@ impl Node {
             return 0;
         }
         let Some(search) = self.search(limit, &|_, _, _| true) else { return 0 };
-        let left_bytes = || excess_over(limit.data_bytes_max(), self.data_bytes());
-        self.reclaim(&search, excess, left_bytes, |id, victims| self.evict_some(&search, id, victims, limit))
+        let left_bytes = || self.bytes_to_evict(search.rule);
+        self.reclaim(&search, excess, left_bytes, |id, victims| self.evict_some(&search, id, victims))
     }
 
-    /// Evicts keys of a database for a while, if this shard has more than its part of the quota `limit`.
-    pub fn evict_for_quota(&self, db: DbId, limit: u64) {
+    /// The bytes that `rule` must evict now. An eviction can take seconds, during which the limit or the policy may change.
+    fn bytes_to_evict(&self, rule: Rule) -> u64 {
+        let limit = self.memory_limit();
+        let applies = rule_of(limit.policy) == Some(rule) && self.may_evict();
+        if applies { excess_over(limit.data_bytes_max(), self.data_bytes()) } else { 0 }
+    }
+
+    /// Evicts keys of a database for a while, if this shard has more than its part of the present quota, which `limit` returns.
+    pub fn evict_for_quota(&self, db: DbId, limit: impl Fn() -> Option<u64>) {
         if !self.may_evict() || self.keyspace.keeps_expired() {
             return;
         }
         let end_ns = env::monotonic_ns() + QUOTA_TURN_NS;
         let is_overdue = Cell::new(false);
-        let may_go_on = || !is_overdue.get() && self.may_evict();
+        let limit = || limit().filter(|_| !is_overdue.get() && self.may_evict());
         let commit = |tx: Tx<'_>, _| {
             self.commit_eviction(tx);
             is_overdue.set(end_ns <= env::monotonic_ns());
         };
-        let evicted = self.keyspace.evict_for_quota(
-            &self.journal,
-            (db, limit),
-            &self.moment(),
-            &mut Vec::new(),
-            may_go_on,
-            commit,
-        );
+        let evicted = self.keyspace.evict_for_quota(&self.journal, db, limit, &self.moment(), &mut Vec::new(), commit);
         self.counters.evicted.fetch_add(evicted.key_count, Ordering::Relaxed);
     }
 
@@ -683,7 +683,7 @@ impl Node {
     }
 
     /// Evicts victims of one partition, but only while the data exceeds the limit. Returns the bytes evicted.
-    fn evict_some(&self, search: &Search<'_>, id: PartitionId, victims: &[Victim], limit: &MemoryLimit) -> u64 {
+    fn evict_some(&self, search: &Search<'_>, id: PartitionId, victims: &[Victim]) -> u64 {
         let moment = self.moment();
         let mut spare = Vec::new();
         let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
@@ -691,11 +691,10 @@ impl Node {
         // Only the leader evicts.
         let Ok(mut tx) = tx else { return 0 };
         let turn = self.memory.eviction.lock();
-        let exceeds = || 0 < excess_over(limit.data_bytes_max(), self.data_bytes());
         tx.account_memory();
         let mut freed = 0;
         let mut count = 0;
-        for victim in victims.iter().take_while(|_| exceeds()) {
+        for victim in victims.iter().take_while(|_| 0 < self.bytes_to_evict(search.rule)) {
             count += u64::from(search.evict(&mut tx, victim));
             freed -= tx.account_memory();
         }

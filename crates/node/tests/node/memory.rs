@@ -2,9 +2,10 @@
 
 use crate::rig::{Rig, spill_at};
 use journal::SyncMode;
-use node::{MemoryLimit, MemoryPolicy};
-use std::sync::Barrier;
+use keyspace::shard::events::{CommitReport, Interests, Listener};
+use node::{MemoryLimit, MemoryPolicy, Node};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Barrier, OnceLock, Weak};
 
 const VALUE_BYTES: usize = 100_000;
 
@@ -42,6 +43,53 @@ fn two_threads_do_not_evict_for_the_same_excess() {
         });
         assert_eq!((node.counters.evicted.load(Ordering::Relaxed), node.unevictable_bytes()), (1, 0));
     }
+}
+
+type Change = fn(&Node);
+
+/// Makes a change when the first eviction commits, and records the keys that were evicted until then.
+struct Interruption {
+    node: Weak<Node>,
+    change: Change,
+    evicted_count: OnceLock<usize>,
+}
+
+impl Listener for Interruption {
+    fn on_commit(&self, report: &CommitReport<'_>) {
+        if self.evicted_count.set(report.notices.len()).is_ok() {
+            (self.change)(&self.node.upgrade().expect("the rig has the node"));
+        }
+    }
+}
+
+#[test]
+fn an_eviction_in_progress_ends_when_its_reason_does() {
+    const KEY_COUNT: usize = 200;
+    const LIMIT: MemoryLimit = MemoryLimit { bytes_max: 1, policy: MemoryPolicy::AllKeysLru, ..MemoryLimit::NONE };
+    let changes: [(&str, Change); _] = [
+        ("no limit", |node| node.set_memory_limit(MemoryLimit { bytes_max: 0, ..LIMIT })),
+        ("a higher limit", |node| node.set_memory_limit(MemoryLimit { bytes_max: 1 << 30, ..LIMIT })),
+        ("spill", |node| node.set_memory_limit(MemoryLimit { policy: MemoryPolicy::Spill, ..LIMIT })),
+        ("noeviction", |node| node.set_memory_limit(MemoryLimit { policy: MemoryPolicy::NoEviction, ..LIMIT })),
+        ("volatile-lru", |node| node.set_memory_limit(MemoryLimit { policy: MemoryPolicy::VolatileLru, ..LIMIT })),
+        ("a pause", |node| node.set_pause_check(|| true)),
+    ];
+    let outcomes = changes.map(|(name, change)| {
+        let mut rig = Rig::new(SyncMode::Os);
+        for number in 0..KEY_COUNT {
+            rig.connection.line(&format!("SET key:{number} v"));
+        }
+        let interruption =
+            Arc::new(Interruption { node: Arc::downgrade(&rig.node), change, evicted_count: OnceLock::new() });
+        rig.node.keyspace.set_listener(Arc::<Interruption>::clone(&interruption));
+        rig.node.keyspace.set_interests(Interests::of_letters("Ee"));
+        rig.node.set_memory_limit(LIMIT);
+        rig.node.memory_turn();
+        let kept_count = KEY_COUNT - interruption.evicted_count.get().unwrap();
+        assert!(KEY_COUNT / 2 < kept_count);
+        (name, rig.connection.line("DBSIZE") == format!(":{kept_count}\r\n"))
+    });
+    assert_eq!(outcomes, changes.map(|(name, _)| (name, true)));
 }
 
 #[test]

@@ -18,7 +18,12 @@ impl Quotas {
     pub fn evicting_limits(&self) -> impl Iterator<Item = (DbId, u64)> {
         let bits = self.evicting_bits();
         let dbs = (0..DB_COUNT as u8).filter(move |db| bits >> db & 1 == 1).map(DbId);
-        dbs.filter_map(|db| Some((db, self.of_database(db)?.limit)))
+        dbs.filter_map(|db| Some((db, self.evicting_limit(db)?)))
+    }
+
+    /// The size above which a database evicts, if its quota has the option EVICT.
+    pub fn evicting_limit(&self, db: DbId) -> Option<u64> {
+        self.of_database(db).filter(|quota| quota.evicts).map(|quota| quota.limit)
     }
 }
 
@@ -34,16 +39,17 @@ pub(crate) fn make_room(engine: Engine<'_>, moment: &Moment, scratch: &mut Scrat
     {
         return;
     }
-    for (db, limit) in host.users().quotas().evicting_limits().filter(|(db, _)| keyspace.share().has_db(*db)) {
+    let quotas = host.users().quotas();
+    for (db, _) in quotas.evicting_limits().filter(|(db, _)| keyspace.share().has_db(*db)) {
         // The commands of a pipeline can share a moment, and must not repeat each other's samples.
         let moment = Moment { clock: keyspace::AccessClock { random: host.random(), ..moment.clock }, ..*moment };
         let mut announced_count = 0;
         let evicted = keyspace.evict_for_quota(
             journal,
-            (db, limit),
+            db,
+            || quotas.evicting_limit(db),
             &moment,
             &mut scratch.effects,
-            || true,
             |mut tx, key_count| {
                 if moment.accounts_memory {
                     scratch.grown_bytes += tx.account_memory();
