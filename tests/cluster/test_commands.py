@@ -300,12 +300,12 @@ def test_a_member_receives_one_snapshot_at_a_time(cluster):
 
 @pytest.mark.long
 def test_sentinel_clients_find_the_leader(cluster):
-    sentinel = Sentinel([("127.0.0.1", node.port) for node in cluster.nodes], socket_timeout=10)
+    sentinel = Sentinel([("127.0.0.1", node.port) for node in cluster.nodes], socket_timeout=WAIT_SECONDS)
     assert sentinel.discover_master("larder") == ("127.0.0.1", cluster.leader().port)
     assert len(sentinel.discover_slaves("larder")) == 2
-    master = sentinel.master_for("larder", socket_timeout=10)
+    master = sentinel.master_for("larder")
     assert master.set("sentinel", "x") is True
-    assert sentinel.slave_for("larder", socket_timeout=10).get("sentinel") == b"x"
+    assert sentinel.slave_for("larder").get("sentinel") == b"x"
     script = [*node_program("sentinel.js"), *(str(node.port) for node in cluster.nodes)]
     ran = subprocess.run(script, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
     assert (ran.returncode, ran.stderr) == (0, "")
@@ -486,7 +486,7 @@ def test_redis_cluster_clients_are_redirected_to_the_leader(start_cluster):
     reading = follower.connect()
     assert reading.call("READONLY") == b"OK"
     assert reading.call("GET", "foo") is None
-    client = RedisCluster("127.0.0.1", follower.port)
+    client = RedisCluster("127.0.0.1", follower.port, socket_timeout=WAIT_SECONDS)
     for number in range(100):
         assert client.set(f"cluster:{number}", number) is True
     assert client.get("cluster:7") == b"7"
@@ -503,7 +503,7 @@ def test_redis_cluster_clients_are_redirected_to_the_leader(start_cluster):
 def test_redis_cluster_client_continues_after_the_leader_is_killed(start_cluster):
     cluster = start_cluster("--cluster-enabled=yes")
     cluster.term()
-    client = RedisCluster("127.0.0.1", cluster.follower().port)
+    client = RedisCluster("127.0.0.1", cluster.follower().port, socket_timeout=WAIT_SECONDS)
     assert client.set("before", "x") is True
     cluster.leader().kill()
     for node in cluster.running():

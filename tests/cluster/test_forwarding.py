@@ -15,6 +15,7 @@ import redis
 from tests.harness import Cluster, Connection, Http, Node, encode, wait_until
 from tests.harness.features import clear_features, features, start_forwarding_cluster, upgrade, wait_until_upgraded
 from tests.harness.resp import Closed
+from tests.harness.waiting import WAIT_SECONDS
 
 ZONE = "availability-zone"
 
@@ -167,7 +168,7 @@ def test_transactions_and_scripts_change_no_node(cluster):
     assert "outside MULTI" in reply.json()["error"]
     assert [leader.call("CONFIG", "GET", ZONE)[1], leader.call("EXISTS", "aborted")] == [b"", 0]
     # redis-py wraps pipelines in MULTI. Reports in them describe the node that runs the transaction.
-    with redis.Redis(follower.host, follower.port) as client:
+    with redis.Redis(follower.host, follower.port, socket_timeout=WAIT_SECONDS) as client:
         assert client.pipeline().get("missing").info().execute()[1]["process_id"] == leader.pid
         assert client.info()["process_id"] == follower.pid
 

@@ -3,11 +3,12 @@
 from redis.sentinel import Sentinel
 
 from tests.harness import wait_until
+from tests.harness.waiting import WAIT_SECONDS
 
 
 def test_sentinel_lists_the_configured_master_names(start_cluster):
     node = start_cluster(size=1).leader()
-    sentinel = Sentinel([(node.host, node.port)], socket_timeout=10)
+    sentinel = Sentinel([(node.host, node.port)], socket_timeout=WAIT_SECONDS)
 
     def names():
         return [master[1] for master in node.call("SENTINEL", "MASTERS")]

@@ -163,11 +163,12 @@ def test_libraries_work_with_a_cluster_that_has_only_tls(start_cluster, tls):
 
     wait_until(lambda: all(map(has_only_tls, cluster.nodes)), "the new ports are known", timeout=30, ignore=OSError)
     addresses = [("127.0.0.1", port) for port in ports]
-    sentinel = redis.Sentinel(addresses, sentinel_kwargs=tls.options, **tls.options)
+    sentinel_options = tls.options | {"socket_timeout": WAIT_SECONDS}
+    sentinel = redis.Sentinel(addresses, sentinel_kwargs=sentinel_options, socket_timeout=WAIT_SECONDS, **tls.options)
     with contextlib.closing(sentinel.master_for("larder")) as master:
         assert master.set("key", "x")
     for host, port in addresses:
-        with contextlib.closing(redis.RedisCluster(host, port, **tls.options)) as client:
+        with contextlib.closing(redis.RedisCluster(host, port, socket_timeout=WAIT_SECONDS, **tls.options)) as client:
             assert client.get("key") == b"x"
     members = cluster.nodes[0].http().request("GET", "/v1/health").json()["members"]
     assert {member["port"] for member in members} == ports

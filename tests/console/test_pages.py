@@ -14,6 +14,7 @@ from playwright.sync_api import expect
 from tests.harness import Cluster, wait_until
 from tests.harness.console import Console
 from tests.harness.nodejs import node_program
+from tests.harness.waiting import WAIT_SECONDS
 from tests.measure.console_speed import PLACES, measure_pages
 
 pytestmark = pytest.mark.long
@@ -121,7 +122,7 @@ def test_edit_does_not_overwrite_a_concurrent_change(console):
 
 
 def test_every_type_of_value_is_shown(console):
-    raw = redis.Redis(port=console.server.port)
+    raw = redis.Redis(port=console.server.port, socket_timeout=WAIT_SECONDS)
     raw.set(b"bytes:\xff", b"\x00\x01larder")
     console.redis.rpush("list", *[f"element {number}" for number in range(250)])
     console.redis.sadd("set", "one member")

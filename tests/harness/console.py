@@ -9,6 +9,7 @@ import redis
 from playwright.sync_api import Browser, BrowserContext, ConsoleMessage, Error, Locator, Page, expect, sync_playwright
 
 from tests.harness.server import Server
+from tests.harness.waiting import WAIT_SECONDS
 
 
 class Console:
@@ -16,7 +17,9 @@ class Console:
 
     def __init__(self, server: Server, browser: Browser) -> None:
         self.server, self.browser = server, browser
-        self.redis = redis.Redis(port=server.port, password=server.password, decode_responses=True)
+        self.redis = redis.Redis(
+            port=server.port, password=server.password, decode_responses=True, socket_timeout=WAIT_SECONDS
+        )
         # On a busy machine commands are slow, and the overview would warn about that.
         self.redis.config_set("slowlog-log-slower-than", "10000000")
         self.url = f"http://localhost:{server.http_port}"

@@ -11,6 +11,7 @@ import rq
 from tests.harness import Background, Refused, free_port, wait_until
 from tests.harness.nodejs import node_program
 from tests.harness.shards import spread
+from tests.harness.waiting import WAIT_SECONDS
 
 VALUE = "x" * 10_000
 
@@ -241,7 +242,7 @@ def test_a_replica_evicts_nothing(server):
 @pytest.mark.long
 def test_rq_finishes_many_small_jobs_of_a_full_database(server):
     server.call("QUOTA", "SET", "database-bytes", 0, "200k")
-    queue = rq.Queue(connection=redis.Redis(port=server.port))
+    queue = rq.Queue(connection=redis.Redis(port=server.port, socket_timeout=WAIT_SECONDS))
     with pytest.raises(redis.ResponseError, match="QUOTA"):
         for _ in range(1000):
             queue.enqueue(len, "job")

@@ -35,6 +35,7 @@ from tests.harness import (
 from tests.harness.broker import basic, open_channel
 from tests.harness.health import findings, wait_for_finding
 from tests.harness.s3_server import KEY, SECRET, s3_client
+from tests.harness.waiting import WAIT_SECONDS
 
 TENANT = ("on", ">pw", "~*", "&*", "+@all", "-@admin")
 PORTS = ("amqp-http", "hustdb", "hustdb-ha", "hustmq-ha", "json", "kalavara", "kalavara-volume", "minikeyvalue")
@@ -448,7 +449,7 @@ def test_a_throttled_command_discards_its_transaction(node: Server, admin: Conne
 def test_rq_drains_a_queue_that_has_filled_the_quota(node: Server, admin: Connection):
     set_quota(admin, "database-bytes", 0, "200k")
     set_quota(admin, "user-requests", "tenant", 100)
-    queue = rq.Queue(connection=redis.Redis(port=node.port))
+    queue = rq.Queue(connection=redis.Redis(port=node.port, socket_timeout=WAIT_SECONDS))
     with pytest.raises(redis.ResponseError, match="of which pushes may fill 90%"):
         for _ in range(100):
             queue.enqueue(len, os.urandom(10_000))

@@ -431,7 +431,10 @@ def test_the_compose_file_serves_its_application(start_server: StartServer, tmp_
     broker = pika.URLParameters(local("AMQP_URL"))
     s3_port = urllib.parse.urlsplit(local("AWS_ENDPOINT_URL_S3")).port
     s3 = s3_client(s3_port, app["AWS_ACCESS_KEY_ID"], app["AWS_SECRET_ACCESS_KEY"])
-    with pika.BlockingConnection(broker) as connection, redis.Redis.from_url(local("REDIS_URL")) as cache:
+    with (
+        pika.BlockingConnection(broker) as connection,
+        redis.Redis.from_url(local("REDIS_URL"), socket_timeout=WAIT_SECONDS) as cache,
+    ):
         channel = connection.channel()
         channel.confirm_delivery()
         channel.queue_declare("mail", durable=True)
@@ -441,7 +444,10 @@ def test_the_compose_file_serves_its_application(start_server: StartServer, tmp_
     s3.close()
 
     server.restart(kill=True)
-    with pika.BlockingConnection(broker) as connection, redis.Redis.from_url(local("REDIS_URL")) as cache:
+    with (
+        pika.BlockingConnection(broker) as connection,
+        redis.Redis.from_url(local("REDIS_URL"), socket_timeout=WAIT_SECONDS) as cache,
+    ):
         assert (connection.channel().basic_get("mail")[2], cache.get("mail")) == (b"message", b"value")
     assert s3.get_object(Bucket="uploads", Key="mail")["Body"].read() == b"file"
     assert str(server.call("GET", "mail")).startswith("NOAUTH")

@@ -15,6 +15,7 @@ import redis
 from tests.harness import LARDER, Connection, RedisServer, Server, ServerDied, free_port, run_larder, wait_until
 from tests.harness.containers import Container, Engine, Image, can_switch_user
 from tests.harness.programs import run_program
+from tests.harness.waiting import WAIT_SECONDS
 
 # As in the container image.
 IMAGE_VARIABLES = {"LARDER_BIND": "*", "LARDER_DEFAULT_PROTECTED_MODE": "no"}
@@ -106,7 +107,7 @@ def test_command_line_is_refused_with_the_reason(start_server, line):
 def test_every_directive_of_redis_is_a_flag():
     with RedisServer("--appendonly no") as source:
         source.start()
-        directives = redis.Redis(port=source.port, protocol=2).config_get()
+        directives = redis.Redis(port=source.port, protocol=2, socket_timeout=WAIT_SECONDS).config_get()
     assert len(directives) > 150
     skipped = {"replicaof", "slaveof", "bind"}
     assert effective(*(word for name in directives.keys() - skipped for word in (f"--{name}", directives[name])))
@@ -158,7 +159,11 @@ def test_daemonize_with_a_log_file_and_a_pid_file(tmp_path):
     run_program(program, *flags.split(), "--dir", tmp_path, timeout=60)
     wait_until(lambda: pid_file.read_text().endswith("\n"), "the PID file is written", ignore=OSError)
     try:
-        wait_until(lambda: redis.Redis(port=port).ping(), "the server answers", ignore=redis.ConnectionError)
+        wait_until(
+            lambda: redis.Redis(port=port, socket_timeout=WAIT_SECONDS).ping(),
+            "the server answers",
+            ignore=redis.ConnectionError,
+        )
     finally:
         os.kill(int(pid_file.read_text()), signal.SIGTERM)
     wait_until(lambda: not pid_file.exists(), "the PID file is removed")
@@ -216,11 +221,11 @@ def test_unix_socket(start_server):
     server.start()
     assert stat.S_IMODE(path.stat().st_mode) == 0o660
     with pytest.raises(redis.AuthenticationError):
-        redis.Redis(unix_socket_path=str(path), protocol=2).get("k")
+        redis.Redis(unix_socket_path=str(path), protocol=2, socket_timeout=WAIT_SECONDS).get("k")
     with pytest.raises(ServerDied, match="it is in use"):
         start_server("--unixsocket", path)
     server.restart(kill=True)
-    info = redis.Redis(unix_socket_path=str(path), password="pw").client_info()
+    info = redis.Redis(unix_socket_path=str(path), password="pw", socket_timeout=WAIT_SECONDS).client_info()
     assert (info["addr"], info["flags"]) == (f"{path}:0", "U")
     assert server.stop() == 0 and not path.exists()
     path.write_text("precious")

@@ -19,6 +19,7 @@ from redis.retry import Retry
 
 from tests.harness import LARDER, ROOT, Authority, Http, Server, StartServer, free_port, wait_until
 from tests.harness.certificates import EXPIRED, replace
+from tests.harness.waiting import WAIT_SECONDS
 
 # The server aborts a handshake after 10 seconds, and logs at most one failure a second.
 HANDSHAKE_SECONDS = 10
@@ -54,13 +55,20 @@ class TlsSetup:
     def client(self, pair=None, **options):
         """redis-py over TLS, with this certificate."""
         certificate, key = pair or (None, None)
-        options = {"port": self.port, "ssl": True, "ssl_ca_certs": str(self.authority), "socket_timeout": 20} | options
+        options = {"port": self.port, "ssl": True, "ssl_ca_certs": str(self.authority)} | options
         named = {"ssl_certfile": certificate and str(certificate), "ssl_keyfile": key and str(key)}
-        return redis.Redis(host="127.0.0.1", decode_responses=True, retry=Retry(NoBackoff(), 0), **named, **options)
+        return redis.Redis(
+            host="127.0.0.1",
+            decode_responses=True,
+            retry=Retry(NoBackoff(), 0),
+            socket_timeout=WAIT_SECONDS,
+            **named,
+            **options,
+        )
 
     def plain(self):
         """redis-py without TLS."""
-        return redis.Redis(port=self.server.port, decode_responses=True)
+        return redis.Redis(port=self.server.port, decode_responses=True, socket_timeout=WAIT_SECONDS)
 
     def connect(self, pair=None, port=None, trusting=None, version=None):
         """A socket after its handshake."""
@@ -282,7 +290,7 @@ def test_port_switches_between_plain_and_tls(tls: TlsSetup):
     assert tls.client(tls.good, port=moved).ping() is True
     tls.plain().config_set("tls-port", 0)
     tls.plain().config_set("port", moved)
-    there = redis.Redis(port=moved)
+    there = redis.Redis(port=moved, socket_timeout=WAIT_SECONDS)
     assert there.ping() is True
     there.config_set("port", tls.server.port, "tls-port", tls.port)
     assert [tls.client(tls.good).ping(), tls.plain().ping()] == [True, True]

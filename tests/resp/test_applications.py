@@ -21,6 +21,7 @@ from rq.registry import FinishedJobRegistry, StartedJobRegistry
 
 from tests.harness import Background, run_threads
 from tests.harness.nodejs import node_with_kills
+from tests.harness.waiting import WAIT_SECONDS
 
 pytestmark = pytest.mark.crash
 
@@ -100,7 +101,7 @@ def rq_sweep(queue):
 @pytest.mark.long
 def test_rq_finishes_every_acknowledged_job(server):
     """Every fifth job depends on the previous one."""
-    connection = redis.Redis(**without_retry(server.port))
+    connection = redis.Redis(socket_timeout=WAIT_SECONDS, **without_retry(server.port))
     queue = rq.Queue("work", connection=connection)
     jobs, lost_replies, kills = {}, 0, 0
     workers = RqWorkers(server)
@@ -155,7 +156,9 @@ HOUR_SECONDS = 3600
 def limiter_of(port: int, strategy):
     """A limiter as one process of an application has it."""
     options = without_retry(port)
-    return strategy(RedisStorage(f"redis://{options['host']}:{port}", retry=options["retry"]))
+    return strategy(
+        RedisStorage(f"redis://{options['host']}:{port}", retry=options["retry"], socket_timeout=WAIT_SECONDS)
+    )
 
 
 class Hits:

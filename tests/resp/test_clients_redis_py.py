@@ -16,6 +16,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from tests.harness import Background, Server, run_threads, wait_until
+from tests.harness.waiting import WAIT_SECONDS
 
 FAR_FUTURE_S = 4_000_000_000
 
@@ -35,7 +36,9 @@ def assert_refused(call, *args, error: str):
 
 def client(port: int, **options) -> redis.Redis:
     """A client that does not hide a broken connection by trying again."""
-    return redis.Redis(port=port, retry=Retry(NoBackoff(), 0), **{"decode_responses": True} | options)
+    return redis.Redis(
+        port=port, retry=Retry(NoBackoff(), 0), socket_timeout=WAIT_SECONDS, **{"decode_responses": True} | options
+    )
 
 
 def test_strings(r):
@@ -373,7 +376,9 @@ def test_resp3_types(server: Server):
 
 async def asyncio_client(port: int, protocol: int):
     """Fifty tasks on one pool, each with keys of its own."""
-    async with redis.asyncio.Redis(port=port, protocol=protocol, decode_responses=True, max_connections=50) as r:
+    async with redis.asyncio.Redis(
+        port=port, protocol=protocol, decode_responses=True, max_connections=50, socket_timeout=WAIT_SECONDS
+    ) as r:
 
         async def work(task: int):
             for step in range(40):
@@ -570,7 +575,10 @@ def test_blocked_consumer_fails_when_its_stream_is_removed(r):
 
 
 async def asyncio_messages(port: int, protocol: int):
-    async with redis.asyncio.Redis(port=port, protocol=protocol, decode_responses=True) as r, r.pubsub() as pubsub:
+    async with (
+        redis.asyncio.Redis(port=port, protocol=protocol, decode_responses=True, socket_timeout=WAIT_SECONDS) as r,
+        r.pubsub() as pubsub,
+    ):
         await pubsub.subscribe("a")
         assert (await pubsub.get_message(timeout=10))["type"] == "subscribe"
         for number in range(100):

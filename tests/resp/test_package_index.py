@@ -21,6 +21,7 @@ from redis.retry import Retry
 from tests.harness import SYNC_MODES, Background, Server, StartServer, wait_until
 from tests.harness.programs import run_program
 from tests.harness.seed import SEED
+from tests.harness.waiting import WAIT_SECONDS
 
 pytestmark = pytest.mark.long
 
@@ -178,7 +179,7 @@ def damage(client, loader, kind: str):
 
 def loader_for(server: Server) -> Loader:
     options = {"decode_responses": True, "encoding_errors": "surrogateescape", "retry": Retry(NoBackoff(), 0)}
-    return Loader(redis.Redis(port=server.port, **options))
+    return Loader(redis.Redis(port=server.port, socket_timeout=WAIT_SECONDS, **options))
 
 
 @pytest.mark.crash

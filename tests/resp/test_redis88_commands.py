@@ -11,6 +11,7 @@ from tests.harness import RedisServer, Refused, encode, run_larder, wait_until
 from tests.harness.features import start_forwarding_cluster, upgrade, wait_until_upgraded
 from tests.harness.importing import run_import, serve_copy
 from tests.harness.redis8 import redis8
+from tests.harness.waiting import WAIT_SECONDS
 from tests.resp.test_redis8_commands import SYNTAX, WRONGTYPE, check, either  # noqa: F401
 
 FATAL = 2**63 - 1
@@ -229,7 +230,7 @@ def test_replies_that_change_by_themselves_are_marked_for_caches(either):  # noq
 
 
 def test_redis_py_uses_its_client_side_cache(server):
-    with redis.Redis(port=server.port, protocol=3, cache_config=CacheConfig()) as client:
+    with redis.Redis(port=server.port, protocol=3, cache_config=CacheConfig(), socket_timeout=WAIT_SECONDS) as client:
         client.set("k", 1)
         assert [client.get("k"), client.get("k")] == [b"1", b"1"]
         assert server.info("commandstats")["cmdstat_get"].startswith("calls=1,")

@@ -10,6 +10,7 @@ from redis.commands.search.query import Query
 
 from tests.harness import wait_until
 from tests.harness.resp import Map, Set
+from tests.harness.waiting import WAIT_SECONDS
 from tests.search.client import aggregate, count, error, fill, keys, names, pairs, run, search, vector, wait_for_expiry
 
 SCHEMA = (
@@ -73,7 +74,7 @@ def test_replies_in_resp3(shop):
 
 
 def test_redis_py_creates_and_searches_an_index(shared, client):
-    with redis.Redis(port=shared.port, protocol=2) as library:
+    with redis.Redis(port=shared.port, protocol=2, socket_timeout=WAIT_SECONDS) as library:
         library.ft("books").create_index([TextField("title"), NumericField("year")])
         run(client, "HSET dune title Dune year 1965")
         result = library.ft("books").search(Query("dune @year:[1900 2000]"))

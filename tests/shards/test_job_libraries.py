@@ -27,6 +27,7 @@ from tests.harness import Background, Cluster, wait_until
 from tests.harness.broker import open_channel
 from tests.harness.nodejs import node_program
 from tests.harness.shards import TRANSIENT, groups, request, shards_of, spread, wait_until_settled
+from tests.harness.waiting import WAIT_SECONDS
 
 pytestmark = [pytest.mark.long, pytest.mark.crash]
 
@@ -86,7 +87,7 @@ class Workload:
         self.is_warm.wait()
 
     def connect(self, node):
-        return redis.Redis(node.host, node.port, self.db, retry=Retry(NoBackoff(), 0))
+        return redis.Redis(node.host, node.port, self.db, retry=Retry(NoBackoff(), 0), socket_timeout=WAIT_SECONDS)
 
     def supervise(self, *command, **env):
         """Runs a worker process until it exits or the test is over."""

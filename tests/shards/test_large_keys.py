@@ -14,6 +14,7 @@ from tests.harness.catalog import change
 from tests.harness.confined import memory_parts
 from tests.harness.seed import SEED
 from tests.harness.shards import key_in, node_of, shards_of, spread
+from tests.harness.waiting import WAIT_SECONDS
 from tests.shards.test_like_whole import configured
 from tests.shards.test_routing import is_error
 from tests.shards.test_transactions import fresh_keys, holding_locks
@@ -475,7 +476,7 @@ def test_a_large_command_over_several_slots_counts_its_copies(sharded):
 
 def test_rq_empties_a_queue_whose_jobs_exceed_the_limit_of_copies(sharded):
     node = sharded.nodes[2]
-    with redis.Redis(node.host, node.port) as connection:
+    with redis.Redis(node.host, node.port, socket_timeout=WAIT_SECONDS) as connection:
         queue = rq.Queue("emptied", connection=connection)
         jobs = queue.enqueue_many([rq.Queue.prepare_data("operator.mul", (6, 7)) for _ in range(1500)])
         assert queue.empty() == 1500

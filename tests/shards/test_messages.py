@@ -16,6 +16,7 @@ from tests.harness.shards import (
     spread,
     wait_until_settled,
 )
+from tests.harness.waiting import WAIT_SECONDS
 
 SPREAD, WHOLE, DETACHED = 0, 1, 3
 SCRIPT = "redis.call('INCR', KEYS[1]) return redis.call(unpack(ARGV))"
@@ -121,7 +122,10 @@ def test_cluster_clients_get_events_from_the_master_and_plain_clients_from_all(s
 @pytest.mark.long
 def test_redis_py_subscribes_at_the_master_of_each_channel(sharded):
     channels = names_in(sharded, SPREAD, "python")
-    with RedisCluster("127.0.0.1", sharded.nodes[0].port) as client, client.pubsub() as subscriber:
+    with (
+        RedisCluster("127.0.0.1", sharded.nodes[0].port, socket_timeout=WAIT_SECONDS) as client,
+        client.pubsub() as subscriber,
+    ):
         for channel in channels:
             subscriber.ssubscribe(channel)
             assert wait_until(subscriber.get_sharded_message)["type"] == "ssubscribe"
@@ -159,7 +163,7 @@ def test_cluster_slots_lists_masters_as_replicas_without_hiding_them_from_redis_
     ports = sorted(node.port for node in sharded.nodes)
     rows = sharded.nodes[0].call("CLUSTER", "SLOTS")
     assert [sorted(node[1] for node in nodes) for first, last, *nodes in rows if first < last] == [ports] * 4
-    with RedisCluster("127.0.0.1", ports[0]) as client:
+    with RedisCluster("127.0.0.1", ports[0], socket_timeout=WAIT_SECONDS) as client:
         assert {node.port for node in client.get_primaries()} == {row[2][1] for row in rows}
 
 

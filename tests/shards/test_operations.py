@@ -26,6 +26,7 @@ from tests.harness.shards import (
     wait_for_shards,
     wait_until_settled,
 )
+from tests.harness.waiting import WAIT_SECONDS
 
 SPREAD, DETACHED, TRIED = 0, 3, 5
 NAMES = [b"key:%d" % number for number in range(200)]
@@ -129,7 +130,7 @@ def test_every_node_counts_the_keys_of_any_slot(sharded):
 
 
 def test_redis_py_sees_each_key_once(sharded):
-    with RedisCluster("127.0.0.1", sharded.nodes[-1].port) as client:
+    with RedisCluster("127.0.0.1", sharded.nodes[-1].port, socket_timeout=WAIT_SECONDS) as client:
         client.flushdb()
         pipeline = client.pipeline()
         for name in NAMES:
@@ -176,7 +177,7 @@ def test_the_tools_of_redis_find_the_slots(sharded):
 
 
 def test_sentinel_clients_find_a_master_that_serves_a_detached_database(sharded):
-    sentinel = Sentinel([("127.0.0.1", node.port) for node in sharded.nodes])
+    sentinel = Sentinel([("127.0.0.1", node.port) for node in sharded.nodes], socket_timeout=WAIT_SECONDS)
     assert sentinel.discover_master("mymaster")[1] == sharded.leader().port
     with sentinel.master_for("mymaster", db=DETACHED) as client:
         assert client.set("sentinel", 1) and client.get("sentinel") == b"1"
@@ -368,7 +369,7 @@ def test_cluster_clients_follow_a_change_of_leader(sharded):
     sharded.allow_elections()
     victim = leader_of(sharded, shards_of(sharded.nodes[0], SPREAD)[0])
     other = next(node for node in sharded.nodes if node is not victim)
-    with RedisCluster("127.0.0.1", other.port) as client:
+    with RedisCluster("127.0.0.1", other.port, socket_timeout=WAIT_SECONDS) as client:
         assert node_with_kills("slots.js", other.port, victim.kill) == 1
 
         def write_and_read():

@@ -14,6 +14,7 @@ from tests.harness import Background, Cluster, Refused, wait_until
 from tests.harness.features import start_forwarding_cluster
 from tests.harness.health import doctor, findings, readiness, wait_for_finding
 from tests.harness.shards import detach, spread, wait_until_settled
+from tests.harness.waiting import WAIT_SECONDS
 from tests.operations.backups import take_backup
 from tests.operations.recovery import wait_for_base
 from tests.operations.sites import (
@@ -184,7 +185,9 @@ def test_a_demoted_cluster_refuses_every_kind_of_write_across_shards(cluster):
 
 def test_a_sentinel_client_that_lists_both_sites_finds_the_primary(cluster, standby):
     sites = [[(node.host, node.port) for node in nodes] for nodes in ([standby], cluster.nodes)]
-    standby_first, standby_last = (redis.Sentinel(first + second) for first, second in (sites, sites[::-1]))
+    standby_first, standby_last = (
+        redis.Sentinel(first + second, socket_timeout=WAIT_SECONDS) for first, second in (sites, sites[::-1])
+    )
     catch_up(standby, cluster.leader())
     assert standby_first.master_for("larder").incr("count") == 1
     catch_up(standby, cluster.leader())

@@ -11,6 +11,7 @@ from tests.harness import Cluster, run_threads
 from tests.harness.catalog import change
 from tests.harness.features import start_forwarding_cluster, upgrade, wait_until_upgraded
 from tests.harness.shards import spread
+from tests.harness.waiting import WAIT_SECONDS
 from tests.shards.test_routing import is_error
 from tests.shards.test_transactions import fresh_keys
 
@@ -114,7 +115,7 @@ def test_a_client_that_tracks_keys_caches_no_reply_that_depends_on_an_undeclared
 
 def test_rq_empties_and_deletes_a_queue(sharded):
     node = sharded.nodes[2]
-    with redis.Redis(node.host, node.port) as connection:
+    with redis.Redis(node.host, node.port, socket_timeout=WAIT_SECONDS) as connection:
         queue = rq.Queue("emptied", connection=connection)
         jobs = queue.enqueue_many([rq.Queue.prepare_data("operator.mul", (6, 7)) for _ in range(300)])
         assert queue.empty() == 300
