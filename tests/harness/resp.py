@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from typing import Any, Self
 
 READ_BYTES = 1 << 16
+# An empty line precedes these for each second that the snapshot takes.
+PSYNC_REPLIES = (b"+FULLRESYNC ", b"-NOMASTERLINK ")
 
 
 class Refused(Exception):
@@ -55,12 +57,11 @@ class Connection:
         except OSError as error:
             raise Closed(str(error)) from error
 
-    def read(self, padding: bytes = b"") -> Any:
-        """The next reply: `bytes` (simple or bulk), `int`, `None`, `list`, `Refused`, or one of RESP3's types.
-
-        Any number of the bytes in `padding` may precede it.
-        """
-        line = self._line().lstrip(padding)
+    def read(self) -> Any:
+        """The next reply: `bytes` (simple or bulk), `int`, `None`, `list`, `Refused`, or one of RESP3's types."""
+        line = self._line()
+        if line.lstrip(b"\n").startswith(PSYNC_REPLIES):
+            line = line.lstrip(b"\n")
         kind, rest = line[:1], line[1:]
         if kind == b"+":
             return rest

@@ -2,13 +2,14 @@
 
 import contextlib
 import os
+import socket
 import subprocess
 import sys
 import threading
 
 import pytest
 
-from tests.harness import ROOT, free_port, run_threads, wait_until
+from tests.harness import ROOT, Connection, Refused, free_port, run_threads, wait_until
 from tests.harness.amqp import CHANNEL_OPEN, CHANNEL_OPEN_OK, Wire, short
 from tests.harness.broker import Broker
 from tests.harness.skips import STRICT, find_entry
@@ -24,6 +25,21 @@ def test_run_threads_raises_while_another_thread_still_runs():
 def test_wait_until_reports_the_last_result():
     with pytest.raises(AssertionError, match=r"a quotient.*ZeroDivisionError"):
         wait_until(lambda: 1 / 0, "a quotient", timeout=0, ignore=ZeroDivisionError)
+
+
+def reply_to(sent):
+    with socket.create_server(("127.0.0.1", 0)) as listener, Connection(listener.getsockname()[1]) as client:
+        with listener.accept()[0] as peer:
+            peer.sendall(sent)
+        return client.read()
+
+
+def test_empty_lines_may_precede_only_the_replies_to_psync():
+    assert reply_to(b"\n\n+FULLRESYNC id 0\r\n") == b"FULLRESYNC id 0"
+    assert reply_to(b"\n-NOMASTERLINK no snapshot\r\n") == Refused("NOMASTERLINK no snapshot")
+    for other in (b"\n+OK\r\n", b"\n-ERR other\r\n"):
+        with pytest.raises(ValueError, match="not RESP"):
+            reply_to(other)
 
 
 def test_the_raw_amqp_client_reports_why_its_connection_was_closed(start_server):

@@ -432,11 +432,7 @@ def refusal_of(server, command, words, *, in_transaction):
     """Runs a command on a connection of its own, whose state it may change. Returns its reply if that is an error."""
     print(shown(words), end=": ", flush=True)
     with server.connect() as client:
-        if command.name == "psync" and not in_transaction:
-            client.send(encode(*words))
-            # Empty lines keep the link alive while the snapshot is written.
-            reply = client.read(padding=b"\n")
-        elif command.group in SERVER_GROUPS.split():
+        if command.group in SERVER_GROUPS.split():
             reply = client.pipeline([("MULTI",), words, ("EXEC",)])[-1] if in_transaction else [client.call(*words)]
             reply = reply[0] if isinstance(reply, list) and reply else reply
         else:
