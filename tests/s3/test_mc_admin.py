@@ -167,7 +167,7 @@ def test_a_script_continues_after_a_restart(start_server):
 def test_mc_shows_the_sizes(start_server):
     server = start_server("--s3-buckets box", kind=RootKeyServer)
     for name in "abc":
-        server.call("BLOB", "PUT", "box", name, "four")
+        server.client().put_object(Bucket="box", Key=name, Body=b"four")
     assert "12 B Used, 1 Bucket, 3 Objects" in run(server.home, server.s3_port, "mc admin info root").stdout
     assert re.search(r"size: 12 B\s+Objects count: 3\n", run(server.home, server.s3_port, "mc stat root/box").stdout)
 

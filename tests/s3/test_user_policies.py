@@ -22,7 +22,7 @@ numbers = itertools.count()
 def server():
     with RootKeyServer("--s3-buckets", "box,other") as server:
         server.start()
-        server.call("BLOB", "PUT", "box", "a", "value")
+        server.client().put_object(Bucket="box", Key="a", Body=b"value")
         yield server
 
 
