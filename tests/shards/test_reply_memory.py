@@ -120,13 +120,13 @@ def test_commands_get_oom_while_a_paused_transaction_has_their_memory(nodes, cli
         return client.pipeline([("MULTI",), ("LRANGE", key, 0, -1), ("INCR", f"{{{written}}}{key}"), ("EXEC",)])[-1]
 
     def resident_mib():
-        return int(nodes[1].info("memory")["used_memory_rss"]) >> 20
+        return nodes[1].rss_bytes("RssAnon") >> 20
 
-    wait_until(lambda: resident_mib() < 48, "the node has returned its free memory")
+    wait_until(lambda: resident_mib() < 24, "the node has returned its free memory")
     assert near.call("CLIENT", "PAUSE", 90_000, "WRITE") == b"OK"
     try:
         first = Background(transact, far, read)
-        wait_until(lambda: 70 < resident_mib(), "the transaction has got its list")
+        wait_until(lambda: 48 < resident_mib(), "the transaction has got its list")
         with nodes[1].connect() as client:
             assert client.call("SELECT", DB) == b"OK"
             refusal = client.call("LRANGE", other, 0, -1)
