@@ -147,6 +147,15 @@ impl Storage {
         self.put(path, bytes, true).at(&self.locate(path))
     }
 
+    /// As [`Storage::replace`], but a new directory appears only together with the file, as it does in a bucket.
+    pub(super) fn replace_with_dir(&self, path: &str, bytes: Vec<u8>) -> Result<(), Error> {
+        let full = self.locate(path);
+        match self {
+            Storage::Dir(_) => publish_with_dir(&full, &bytes).at(&full),
+            Storage::Bucket(_) => self.replace(path, bytes),
+        }
+    }
+
     /// Writes a file unless it exists, and returns whether it did. Of several writers, only one succeeds.
     pub fn create(&self, path: &str, bytes: Vec<u8>) -> Result<bool, Error> {
         match self.put(path, bytes, false) {
@@ -209,4 +218,19 @@ fn publish(to: &Path, may_replace: bool, fill: impl FnOnce(&Path) -> io::Result<
     // After a rename, it is gone already.
     let _ = fs::remove_file(&draft);
     published.and_then(|()| env::sync_dir(dir).map(drop))
+}
+
+/// Writes the file `to` in a temporary directory, and renames that. If the directory of `to` has files, it is written there.
+fn publish_with_dir(to: &Path, bytes: &[u8]) -> io::Result<()> {
+    let (dir, name) = to.parent().zip(to.file_name()).expect("a file is in a directory");
+    let parent = dir.parent().expect("that directory is in the storage");
+    let write = |to: &Path| publish(to, true, |draft| fs::write(draft, bytes));
+    let draft = parent.join(format!("{:016x}.tmp", RealEntropy.random_u64()?));
+    let published = write(&draft.join(name)).and_then(|()| match fs::rename(&draft, dir) {
+        Err(_) if dir.exists() => write(to),
+        renamed => renamed,
+    });
+    // After a rename, it is gone already.
+    let _ = fs::remove_dir_all(&draft);
+    published.and_then(|()| env::sync_dir(parent).map(drop))
 }

@@ -293,9 +293,8 @@ impl<'s> LogArchive<'s> {
             Err(error) => return Err(error),
         };
         let (stream, end) = (stream_of(self.server), activation.after);
-        let mut chain = Chain::new(shard, stream, earlier.taken);
-        chain.tip = Head { stream, end, until_ms: activation.time.0 - 1, ..Head::default() };
-        self.storage.replace(&chain.tip_path(), chain.tip.encode_end())?;
+        let tip = Head { stream, end, until_ms: activation.time.0 - 1, ..Head::default() };
+        let mut chain = Chain::create(&self.storage, shard, earlier.taken, tip)?;
         Origin { stream: main_stream, share: activation.share, start: end.position }.write(&self.storage, &chain)?;
         self.append(&mut chain, horizon).map(|()| true)
     }
@@ -328,9 +327,8 @@ impl<'s> LogArchive<'s> {
                     "the archive cannot be continued, so point-in-time recovery has a gap; starting a new archive"
                 );
             }
-            let mut chain = Chain::new(shard, base.stream, backup.taken);
-            chain.tip = Head { until_ms: backup.taken * 1000 - 1, ..*base };
-            self.storage.replace(&chain.tip_path(), chain.tip.encode_end())?;
+            let tip = Head { until_ms: backup.taken * 1000 - 1, ..*base };
+            let mut chain = Chain::create(&self.storage, shard, backup.taken, tip)?;
             self.storage.remove(&shards::request_path(shard))?;
             return self.append(&mut chain, horizon);
         }
@@ -392,9 +390,8 @@ impl<'s> LogArchive<'s> {
         }
         self.reader = None;
         let (written, base) = self.write_base()?;
-        let mut chain = Chain::new(0, base.stream, written.second);
-        chain.tip = Head { until_ms: written.second * 1000 - 1, ..base };
-        self.storage.replace(&chain.tip_path(), chain.tip.encode_end())?;
+        let tip = Head { until_ms: written.second * 1000 - 1, ..base };
+        let mut chain = Chain::create(&self.storage, 0, written.second, tip)?;
         self.append(&mut chain, self.horizon(is_last)?)?;
         Ok(chain)
     }

@@ -25,6 +25,7 @@
 //! Invariants:
 //! - A chunk is named after the end of the previous one, and is created only if it does not exist. So a *chain* of chunks has
 //!   no gap and no duplicate, even if two members write at once.
+//! - The directory of a chain appears together with its tip. So a missing tip is damage, also while a server writes.
 //! - A chain that cannot be continued is left as it is. A new backup starts a new one.
 
 pub mod chunk;
@@ -202,7 +203,7 @@ pub struct Chain {
 
 impl Chain {
     /// An empty chain that starts at the backup of the second `begun`.
-    pub fn new(shard: u32, stream: u128, begun: i64) -> Chain {
+    pub(super) fn new(shard: u32, stream: u128, begun: i64) -> Chain {
         let dir = format!("{}/{stream:032x}.{}", shards::log_dir(shard), name_of(begun));
         let (starts, backlogs) = Default::default();
         Chain {
@@ -216,6 +217,12 @@ impl Chain {
             tip: Head::default(),
             damage: None,
         }
+    }
+
+    /// Stores an empty chain that starts at the backup of the second `begun`, and ends at `tip`.
+    pub fn create(storage: &Storage, shard: u32, begun: i64, tip: Head) -> Result<Chain, Error> {
+        let chain = Chain { tip, ..Chain::new(shard, tip.stream, begun) };
+        storage.replace_with_dir(&chain.tip_path(), tip.encode_end()).map(|()| chain)
     }
 
     /// The chains of a shard, oldest first. They are not loaded yet.
@@ -464,4 +471,46 @@ fn remove_unneeded_of(storage: &Storage, shard: u32, stream: u128, kept: &[Backu
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tip_at(position: u64) -> Head {
+        Head { stream: 7, end: Mark { position, check: 0 }, ..Head::default() }
+    }
+
+    #[test]
+    fn a_reader_never_finds_a_new_chain_without_its_tip() {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = Storage::Dir(dir.path().to_owned());
+        for shard in 0..50 {
+            let found = std::thread::scope(|scope| {
+                let writer = scope.spawn(|| Chain::create(&storage, shard, 1, tip_at(5)).unwrap());
+                loop {
+                    let has_ended = writer.is_finished();
+                    let found = Chain::all(&storage, shard).unwrap().pop();
+                    if found.is_some() || has_ended {
+                        return found.unwrap();
+                    }
+                }
+            });
+            assert_eq!((found.damage, found.tip.end.position), (None, 5));
+        }
+    }
+
+    #[test]
+    fn a_chain_that_is_created_again_keeps_its_other_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = Storage::Dir(dir.path().to_owned());
+        let first = Chain::create(&storage, 0, 1, tip_at(5)).unwrap();
+        let origin = Origin { stream: 7, share: keyspace::Share::WHOLE, start: 5 };
+        origin.write(&storage, &first).unwrap();
+
+        Chain::create(&storage, 0, 1, tip_at(6)).unwrap();
+        let found = Chain::all(&storage, 0).unwrap().pop().unwrap();
+        assert_eq!((found.origin, found.tip.end.position), (Some(origin), 6));
+        assert_eq!(storage.list(LOG_DIR).unwrap().len(), 1);
+    }
 }
