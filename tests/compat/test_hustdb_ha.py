@@ -35,7 +35,6 @@ def ha(server):
 def pair():
     with Pair() as servers:
         yield servers
-        servers.print_logs()
 
 
 def test_keys(ha):

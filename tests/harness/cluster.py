@@ -16,6 +16,7 @@ from http.client import HTTPException
 from pathlib import Path
 from typing import Any, Self
 
+from tests.harness import logs
 from tests.harness.catalog import change
 from tests.harness.disk import DISK_BYTES, Disk
 from tests.harness.files import of_threads
@@ -227,7 +228,7 @@ class NodeGroup:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
-        if isinstance(error, Exception):
+        if logs.may_have_failed(error):
             self.print_logs()
         self.close()
 

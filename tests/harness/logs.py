@@ -15,6 +15,14 @@ def current_test() -> str | None:
     return os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0] or None
 
 
+def may_have_failed(error: BaseException | None) -> bool:
+    """Whether a `with` block that ends with `error` must print its logs.
+
+    A fixture does not get the error of its test, but pytest shows what it prints only if the test has failed.
+    """
+    return isinstance(error, Exception) or os.environ.get("PYTEST_CURRENT_TEST", "").endswith(" (teardown)")
+
+
 def folder_of(test_id: str) -> str:
     """Returns the folder for the logs of a test. Tests can share servers, so there is one for each file."""
     return test_id.partition("::")[0].removeprefix("tests/").removesuffix(".py").replace("/", ".")

@@ -240,7 +240,7 @@ class Server:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
-        if isinstance(error, Exception):
+        if logs.may_have_failed(error) and self.log_path.exists():
             print(f"log of the server on port {self.port}:\n{self.log_tail()}", file=sys.stderr)
         self.close()
 

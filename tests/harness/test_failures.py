@@ -16,14 +16,32 @@ def test_fails(server):
     assert server.call("PING") == b"PANG"
 """
 
+SAMPLE_WITH_FIXTURES = """
+import pytest
+from tests.harness import Cluster, Server
+
+@pytest.fixture
+def own_servers():
+    with Server() as server, Cluster(size=1):
+        server.start()
+        yield
+
+def test_fails(own_servers):
+    assert False
+"""
+
+
+def run_pytest(directory, *flags):
+    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-p", "no:cacheprovider", *flags]
+    env = os.environ | {"PYTHONPATH": str(ROOT), "LARDER_BIN": str(LARDER), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    return subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, check=False)
+
 
 def test_a_failed_test_is_listed_and_keeps_the_log_of_its_server(tmp_path):
     (tmp_path / "test_failing.py").write_text(SAMPLE)
     (tmp_path / "test_passing.py").write_text(SAMPLE.replace("PANG", "PONG"))
     kept = tmp_path / "kept"
-    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-p", "no:cacheprovider", "--failures-dir", kept]
-    env = os.environ | {"PYTHONPATH": str(ROOT), "LARDER_BIN": str(LARDER), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    ran = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+    ran = run_pytest(tmp_path, "--failures-dir", kept)
     assert "1 failed, 3 passed" in ran.stdout, ran.stdout + ran.stderr
 
     assert sorted(path.name for path in kept.iterdir()) == ["failed.tsv", "test_failing"]
@@ -32,6 +50,12 @@ def test_a_failed_test_is_listed_and_keeps_the_log_of_its_server(tmp_path):
     assert "PANG" in (kept / "test_failing/test_fails-call.txt").read_text()
     (log,) = kept.glob("test_failing/test_fails-*.log")
     assert log.stem.removeprefix("test_fails-") in log.read_text(), "the log names the server's port"
+
+
+def test_the_report_shows_the_logs_of_servers_that_a_fixture_has_started(tmp_path):
+    (tmp_path / "test_failing.py").write_text(SAMPLE_WITH_FIXTURES)
+    report = run_pytest(tmp_path).stdout
+    assert "1 failed" in report and "log of the server on port" in report and "log of node" in report, report
 
 
 def test_a_lack_of_disk_space_is_named(monkeypatch):
