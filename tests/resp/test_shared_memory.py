@@ -1,11 +1,14 @@
 """Memory that several commands use together: that of concurrent commands, of removed values, of scripts, and of the leases of jobs."""
 
+import contextlib
 import functools
 import os
+import pathlib
+import subprocess
 
 import pytest
 
-from tests.harness import Refused
+from tests.harness import Refused, wait_until
 from tests.harness.confined import HAS_NAMESPACES, Confined, Mapped, enforced
 from tests.harness.threads import run_threads
 
@@ -44,6 +47,28 @@ def test_removed_values_that_wait_to_be_freed_have_a_limit(start_server):
     fields = dict(line.split(":", 1) for line in replies.pop().decode().splitlines() if ":" in line)
     assert replies == [1] * count
     assert int(fields["lazyfree_pending_objects"]) <= (4 << 20) // 200_000 + 1
+
+
+def test_the_memory_of_a_huge_value_is_returned_however_long_its_removal_takes(server):
+    empty_bytes = server.rss_bytes("RssAnon")
+    with server.connect() as client:
+        for first in range(0, 1_500_000, 5000):
+            assert client.call("SADD", "k", *(f"member:{n:024}" for n in range(first, first + 5000))) == 5000
+        assert client.call("SAVE") == b"OK"
+    set_bytes = server.rss_bytes("RssAnon") - empty_bytes
+    # The removal gives way to others on its core.
+    core = {min(os.sched_getaffinity(0))}
+    for thread in pathlib.Path(f"/proc/{server.pid}/task").iterdir():
+        with contextlib.suppress(ProcessLookupError):
+            os.sched_setaffinity(int(thread.name), core)
+    with contextlib.ExitStack() as others:
+        for _ in range(6):
+            other = others.enter_context(subprocess.Popen(["sh", "-c", "while :; do :; done"]))
+            others.callback(other.kill)
+            os.sched_setaffinity(other.pid, core)
+        assert server.call("UNLINK", "k") == 1
+        wait_until(lambda: server.info("memory")["lazyfree_pending_objects"] == "0", "the set is freed", timeout=300)
+    wait_until(lambda: server.rss_bytes("RssAnon") < empty_bytes + set_bytes // 3, "the memory is returned")
 
 
 def test_a_script_keeps_no_memory_for_a_large_reply_that_it_has_read(server):

@@ -27,10 +27,10 @@ const FIXED_PARTS: [(Part, u64); 5] =
 const UPLOADS_BYTES_MAX: u64 = 96 << 20;
 /// The part of the process's overhead that is for memory which no limit counts.
 const UNCOUNTED_BYTES: u64 = 32 << 20;
-/// If that memory has grown by this much, the allocator is asked to return what is free. It is asked again a few times, because
-/// more may become free when the load ends.
+/// While that memory has grown by this much, the allocator is asked to return what is free.
 const RELEASED_BYTES_MIN: u64 = 4 << 20;
-const RELEASES_COUNT: u8 = 3;
+/// After each such growth, the workers are asked a few times, too, because more may become free when the load ends.
+const WORKER_RELEASES_COUNT: u8 = 3;
 /// How often the limits follow the data: normally, and while connections have much of the memory.
 const INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(100)];
 /// How long the connections may exceed their limit: any of them, and those with the reply to a write.
@@ -341,6 +341,39 @@ pub(crate) fn follow_settings(server: &Arc<Server>) {
     }
 }
 
+/// Decides when the allocator is asked to return its free memory, by the growth of [`uncounted_bytes`].
+struct FreeMemory {
+    /// Their minimum since the start of the process.
+    lowest_bytes: u64,
+    /// Their minimum since the last growth.
+    recent_bytes: u64,
+    worker_releases_count: u8,
+}
+
+impl FreeMemory {
+    fn new() -> FreeMemory {
+        FreeMemory { lowest_bytes: u64::MAX, recent_bytes: u64::MAX, worker_releases_count: 0 }
+    }
+
+    async fn release(&mut self, server: &Server, release_free_memory: fn(bool)) {
+        let (data, mut uncounted) = (data_bytes(server), uncounted_bytes(server));
+        let exceeds = |bytes| RELEASED_BYTES_MIN.max(data / 16) < uncounted.saturating_sub(bytes);
+        if exceeds(self.recent_bytes) {
+            (self.recent_bytes, self.worker_releases_count) = (u64::MAX, WORKER_RELEASES_COUNT);
+        }
+        let is_scarce = UNCOUNTED_BYTES.max(usable_bytes() / 8) < uncounted;
+        let includes_workers = is_scarce || (0 < self.worker_releases_count && data < SMALL_DATA_BYTES_MAX);
+        self.worker_releases_count = self.worker_releases_count.saturating_sub(1);
+        // This does not end after some attempts: the memory of a huge value becomes free only at the end of its removal.
+        if includes_workers || exceeds(self.lowest_bytes) {
+            run_blocking(move || release_free_memory(includes_workers)).await;
+            uncounted = uncounted_bytes(server);
+        }
+        self.lowest_bytes = self.lowest_bytes.min(uncounted);
+        self.recent_bytes = self.recent_bytes.min(uncounted);
+    }
+}
+
 /// Adjusts the limits to the size of the data, and reports refusals to the health checks. Runs until the server stops.
 pub async fn follow_data(server: Arc<Server>, release_free_memory: fn(bool)) {
     STARTUP_BYTES.get_or_init(|| env::process::anonymous_bytes().saturating_sub(data_bytes(&server)));
@@ -356,20 +389,9 @@ pub async fn follow_data(server: Arc<Server>, release_free_memory: fn(bool)) {
             .is_none_or(|server| has_room_to_grow(&server, bytes as u64, capacity_bytes as u64, release_free_memory))
     });
     let (pool, mut within_limit_at, mut reported) = (server.clients.memory(), Instant::now(), [0; 3]);
-    let (mut uncounted_min, mut releases_count) = (u64::MAX, 0u8);
+    let mut free_memory = FreeMemory::new();
     loop {
-        let mut uncounted = uncounted_bytes(&server);
-        if RELEASED_BYTES_MIN.max(data_bytes(&server) / 16) < uncounted.saturating_sub(uncounted_min) {
-            releases_count = RELEASES_COUNT;
-        }
-        let is_scarce = UNCOUNTED_BYTES.max(usable_bytes() / 8) < uncounted;
-        if 0 < releases_count || is_scarce {
-            releases_count = releases_count.saturating_sub(1);
-            let includes_workers = is_scarce || data_bytes(&server) < SMALL_DATA_BYTES_MAX;
-            run_blocking(move || release_free_memory(includes_workers)).await;
-            (uncounted, uncounted_min) = (uncounted_bytes(&server), u64::MAX);
-        }
-        uncounted_min = uncounted_min.min(uncounted);
+        free_memory.release(&server, release_free_memory).await;
         set_limits(&server);
         pool.spill_for(0);
         search::Cursors::of_process().close_idle(server.node.moment().now);
