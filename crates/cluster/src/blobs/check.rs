@@ -26,6 +26,8 @@ use wire::value::Value;
 
 /// Most ids that the leader compares at once, unless more begin with the same byte.
 const IDS_MAX: usize = 4_000_000;
+/// About as many ids are asked of another member at once, unless more begin with the same byte.
+const ASKED_IDS: usize = 10_000;
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Compares once. If this fails, some files without a name may be gone already. Call it again.
@@ -68,19 +70,35 @@ pub(crate) async fn knows_its_files(coordinator: &Coordinator, member: MemberId)
 async fn compare_with(coordinator: &Coordinator, cluster: &Cluster, member: &Member) -> io::Result<()> {
     let store = &coordinator.node.blobs.store;
     let mut stream = dial(coordinator, member).await?;
-    for first in 0..=u8::MAX {
-        let mine = block_in_place(|| store.named(first))?;
-        // What is in the list above is in the log by now. So the other member knows at least as much.
-        let entry = block_in_place(|| cluster.view()).ok_or(io::ErrorKind::Interrupted)?.last.index;
-        with_stall_timeout(stream.write_all(&[&[NAMED, first][..], &entry.to_be_bytes()].concat())).await?;
+    let mut next = Some(0..=0);
+    while let Some(firsts) = next {
+        let (mine, entry) = block_in_place(|| {
+            let mine = firsts.clone().map(|first| store.named(first)).collect::<io::Result<Vec<_>>>()?;
+            // What is in the lists above is in the log by now. So the other member knows at least as much.
+            io::Result::Ok((mine.concat(), cluster.view().ok_or(io::ErrorKind::Interrupted)?.last.index))
+        })?;
+        let request = |first| [NAMED, first].into_iter().chain(entry.to_be_bytes());
+        let requests: Vec<u8> = firsts.clone().flat_map(request).collect();
+        with_stall_timeout(stream.write_all(&requests)).await?;
         with_stall_timeout(stream.flush()).await?;
-        if with_stall_timeout(stream.read_u8()).await? != DONE {
-            return Err(io::ErrorKind::WouldBlock.into());
+        let mut theirs = Vec::new();
+        for _ in firsts.clone() {
+            if with_stall_timeout(stream.read_u8()).await? != DONE {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            theirs.extend(read_ids(&mut stream).await?);
         }
-        let theirs = read_ids(&mut stream).await?;
         block_in_place(|| store.compare(&mine, &theirs))?;
+        next = range_after(&firsts, mine.len().max(theirs.len()));
     }
     Ok(())
+}
+
+/// The first bytes to ask for in the next round trip, if `ids_count` IDs began with those of the last one. IDs are random.
+fn range_after(firsts: &RangeInclusive<u8>, ids_count: usize) -> Option<RangeInclusive<u8>> {
+    let first = firsts.end().checked_add(1)?;
+    let more_count = (ASKED_IDS * firsts.len() / ids_count.max(1)).saturating_sub(1);
+    Some(first..=first.saturating_add(u8::try_from(more_count).unwrap_or(u8::MAX)))
 }
 
 async fn compare_with_names(coordinator: &Coordinator) -> io::Result<()> {
@@ -139,4 +157,20 @@ pub(crate) async fn named_files(coordinator: &Coordinator, firsts: RangeInclusiv
         }
     }
     Some(NamedFiles { files, last, revealed: executor.commit_token().revealed })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_byte_is_asked_for_once_and_few_files_need_few_round_trips() {
+        for (ids_per_byte, trips_count) in [(0, 2), (30, 2), (1000, 27), (ASKED_IDS, 256), (1 << 20, 256)] {
+            let after = |firsts: &RangeInclusive<u8>| range_after(firsts, firsts.len() * ids_per_byte);
+            let ranges: Vec<_> = std::iter::successors(Some(0..=0), after).collect();
+            assert_eq!(ranges.len(), trips_count);
+            assert!(ranges.iter().all(|firsts| firsts.len() * ids_per_byte <= ASKED_IDS.max(ids_per_byte)));
+            assert!(ranges.into_iter().flatten().eq(0..=u8::MAX));
+        }
+    }
 }
