@@ -38,9 +38,13 @@ HAND_OVER_SECONDS, RESUME_SECONDS = 15, 30
 needs_disk = pytest.mark.skipif(not os.access("/dev/loop-control", os.W_OK), reason="loop devices need root")
 
 
+def fill(server):
+    server.disk.fill_beside_reserve(server.pid)
+
+
 @contextlib.contextmanager
 def no_space(server):
-    server.disk.fill()
+    fill(server)
     yield
     server.disk.repair()
 
@@ -166,9 +170,27 @@ def test_flushall_frees_a_full_disk(start_server, fault):
             write_until_refused(client)
             if fault is no_space:
                 # Sealing a segment has freed its unused end.
-                server.disk.fill()
+                fill(server)
             assert client.call("FLUSHALL") == b"OK"
             wait_for_writes(server, RESUME_SECONDS)
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+def test_a_disk_that_is_filled_all_the_time_leaves_the_server_its_reserve(start_server):
+    with on_own_disk(start_server) as server, server.connect() as client:
+        assert {client.call("SET", number, LARGE) for number in range(60)} == {b"OK"}
+        fill(server)
+        write_until_refused(client)
+        assert client.call("FLUSHALL") == b"OK"
+
+        def has_freed_segments():
+            for _ in range(100):
+                fill(server)
+            return len(sizes(server.dir, "journal/*.seg")) < 10
+
+        wait_until(has_freed_segments, "a checkpoint succeeds", timeout=RESUME_SECONDS)
 
 
 def is_ready(server):
@@ -229,7 +251,7 @@ def test_scripts_and_transactions_leave_the_reserve_to_deletions(start_server, w
         assert {client.call("SET", number, LARGE) for number in range(60)} == {b"OK"}
         with no_space(server):
             write_until_refused(client)
-            server.disk.fill()
+            fill(server)
             # SET is refused early in the last segment. Only a script can fill it up to the reserve.
             repeat_until_refused(client, lambda *_: client.call("EVAL", REPLACE, 1, "ballast", "b" * 100))
             count = repeat_until_refused(client, write)
@@ -257,7 +279,7 @@ def test_a_burst_of_small_writes_leaves_the_reserve_to_deletions(start_server, i
             server = stack.enter_context(on_own_disk(start_server))
         client = stack.enter_context(server.connect())
         assert client.call("SET", "deleted", 1) == b"OK"
-        server.disk.fill()
+        fill(server)
         for size, count in (1 << 13, 16), (1, 100):
             burst = [("SET", "ballast", os.urandom(size)) for _ in range(count)]
             assert any(isinstance(client.pipeline(burst)[-1], Refused) for _ in range(5000))
@@ -271,7 +293,7 @@ def add_lasting(client):
 def use_up_the_reserve(server, client):
     """Writes to a full disk until even a pop from the list of `add_lasting` is refused."""
     write_until_refused(client)
-    server.disk.fill()
+    fill(server)
     for command in ("EXPIRE", "lasting", 1_000_000), ("LPOP", "lasting"):
         assert any(isinstance(client.pipeline([command] * 200)[-1], Refused) for _ in range(5000))
 
@@ -360,7 +382,7 @@ def test_writes_that_exceed_their_arguments_leave_the_reserve(start_server):
         client.pipeline([("SET", "large", LARGE * 10), ("SET", "first", 1)])
         with no_space(server):
             write_until_refused(client)
-            server.disk.fill()
+            fill(server)
             source = "redis.call('del', 'first') redis.call('rename', 'large', 'moved')"
             for commands in (
                 [("RENAME", "large", "moved")],
@@ -380,7 +402,7 @@ def test_flushall_works_after_other_commands_have_used_the_reserve(start_server)
         assert client.call("MSET", LONG_KEY, 1, "k", 1) == b"OK"
         with no_space(server):
             write_until_refused(client)
-            server.disk.fill()
+            fill(server)
             for key in (LONG_KEY, "k"):
                 repeat_until_refused(client, lambda client, number, key=key: client.call("EXPIRE", key, 10**6 + number))
             assert client.call("FLUSHALL") == b"OK"
@@ -398,7 +420,7 @@ def test_any_script_runs_on_a_full_disk_while_the_journal_has_much_room(start_se
             return list(sizes(server.dir, "journal/*.seg").values()).count(16 << 20) == 2
 
         wait_until(has_begun_a_full_size_segment)
-        server.disk.fill()
+        fill(server)
         # These reach the beginning of the second segment.
         client.pipeline([("SET", number, LARGE) for number in range(60)])
         wait_until(lambda: server.info("persistence")["aof_last_write_status"] == "err", "there is no third segment")
@@ -416,7 +438,7 @@ def test_every_node_stays_ready_when_all_disks_are_full(start_cluster):
     node = cluster.leader()
     assert node.call("MSET", "replaced", "old", "deleted", 1) == b"OK"
     for member in cluster.nodes:
-        member.disk.fill()
+        fill(member)
     wait_until(lambda: "no space left" in str(node.try_call("SET", os.urandom(8), LARGE[:20_000])))
     wait_until(lambda: all(map(is_ready, cluster.nodes)), "all nodes are ready", timeout=HAND_OVER_SECONDS)
     wait_until(lambda: "no space left" in str(node.try_call("EVAL", REPLACE, 1, "replaced", "v" * 100)))
@@ -433,7 +455,7 @@ def test_a_leader_with_room_leaves_the_space_of_full_followers_to_deletions(star
     assert request(leader, "PUT", "") < 300
     assert {leader.call("SET", number, LARGE) for number in range(40)} == {b"OK"}
     for follower in set(cluster.nodes) - {leader}:
-        follower.disk.fill()
+        fill(follower)
     for follower in set(cluster.nodes) - {leader}:
         wait_until(lambda follower=follower: "no space left" in follower.log(), "the follower finds the fault")
     wait_until(
@@ -449,7 +471,7 @@ def fill_followers(cluster, leader, key="small"):
     def is_refused():
         # A follower may have freed space since the last time, as after a checkpoint.
         for follower in set(cluster.nodes) - {leader}:
-            follower.disk.fill()
+            fill(follower)
         return "no space left" in str(leader.call("SET", key, 1))
 
     wait_until(is_refused, "the leader refuses", timeout=RESUME_SECONDS)
@@ -464,7 +486,7 @@ def use_up_room(cluster, leader, write):
 
     def is_refused(client, number):
         for follower in set(cluster.nodes) - {leader}:
-            follower.disk.fill()
+            fill(follower)
         return "no space left" in str(write(client, number))
 
     with leader.connect() as client:
@@ -529,13 +551,13 @@ def check_only_removals_use_up_the_reserve(leader, entry, full_nodes):
         setup += [("XGROUP", "CREATE", "stream", "group", 0), *itertools.chain(*FUTILE_WRITES)]
         assert not any(isinstance(reply, Refused) for reply in client.pipeline(setup))
         for node in full_nodes:
-            node.disk.fill()
+            fill(node)
         wait_until(lambda: is_refused([("SET", "ballast", LARGE[:20_000])]), "growth is refused")
         for commands in FUTILE_WRITES:
             # Each of these would take more than the reserve.
             for _ in range(400 if commands is FUTILE_WRITES[0] else 20):
                 for node in full_nodes:
-                    node.disk.fill()
+                    fill(node)
                 client.pipeline(commands * 100)
         assert is_refused(FUTILE_WRITES[0])
         assert [commands for commands in REMOVALS if is_refused(commands)] == []
@@ -767,7 +789,7 @@ def test_flushall_frees_the_full_disks_of_a_cluster(start_cluster):
     assert request(node, "PUT", "") < 300
     assert {node.call("SET", number, LARGE) for number in range(60)} == {b"OK"}
     for member in cluster.nodes:
-        member.disk.fill()
+        fill(member)
     wait_until(lambda: "no space left" in str(node.try_call("SET", os.urandom(8), LARGE[:20_000])))
     wait_until(lambda: node.try_call("FLUSHALL") == b"OK", timeout=HAND_OVER_SECONDS)
     wait_for_writes(node, RESUME_SECONDS)

@@ -34,6 +34,16 @@ def run(*args: object) -> str:
     return subprocess.run([*map(str, args)], check=True, capture_output=True, text=True).stdout
 
 
+def reserve_bytes(pid: int) -> int:
+    """Returns the size of the unnamed files with which a server holds space back for its checkpoints."""
+    held_bytes = 0
+    for descriptor in pathlib.Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            if descriptor.readlink().name.startswith("#"):
+                held_bytes += descriptor.stat().st_blocks * 512
+    return held_bytes
+
+
 class Disk:
     """A mounted file system."""
 
@@ -44,6 +54,7 @@ class Disk:
         self.mount_point, self.image, self.is_frozen = mount_point, image, False
         self.slowness: threading.Thread | None = None
         self.locked: list[str] = []
+        self.whole_reserve_bytes = 0
         self.is_repaired = threading.Event()
         with open(image, "wb") as file:
             file.truncate(size)
@@ -89,6 +100,20 @@ class Disk:
                     size += step
                 except OSError:
                     step //= 2
+
+    def fill_beside_reserve(self, pid: int) -> None:
+        """As `fill`, but takes nothing while the server `pid` has freed its reserve. At the first call, the disk must have room.
+
+        A server that has lost its reserve cannot write the checkpoint that frees the space of deleted keys.
+        """
+        self.whole_reserve_bytes = self.whole_reserve_bytes or reserve_bytes(pid)
+        if reserve_bytes(pid) < self.whole_reserve_bytes:
+            return
+        filler = self.mount_point / FILLER
+        size = filler.stat().st_size if filler.exists() else 0
+        self.fill()
+        if reserve_bytes(pid) < self.whole_reserve_bytes:
+            os.truncate(filler, size)
 
     def use_all_inodes(self) -> None:
         """Leaves no inode free."""
