@@ -20,14 +20,20 @@ def server(start_server):
     return start_server(kind=Confined, group_bytes=GROUP_BYTES)
 
 
-def fill(server, value_bytes=100_000):
-    """Adds 130 MB, which fill the memory of the data, and waits until the limit of the clients has followed."""
+def add_values(server, value_bytes):
+    """Adds 130 MB, which fill the memory of the data."""
     value, count = os.urandom(value_bytes), MB // value_bytes
     with server.connect() as client:
         for batch in range(130):
             assert (
                 client.call("MSET", *(word for key in range(count) for word in (f"old:{batch}:{key}", value))) == b"OK"
             )
+    return value
+
+
+def fill(server, value_bytes=100_000):
+    """As `add_values`, and waits until the limit of the clients has followed."""
+    value = add_values(server, value_bytes)
     wait_until(lambda: memory_parts(server)["clients"]["limit"] < 56 * MB, "the clients have little memory")
     return value
 
@@ -56,15 +62,16 @@ def test_a_transaction_takes_a_cold_list(server, is_full):
     assert server.peak_bytes() < GROUP_BYTES
 
 
-# The allocator returns the memory of large values at once, but keeps much of that of small ones.
+# The allocator returns the memory of large values at once, but keeps much of that of small ones. With about 5000 commands, the queue
+# fits after little has spilled, but its writes do not.
 @pytest.mark.long
-@pytest.mark.parametrize("value_bytes", [4096, 100_000])
+@pytest.mark.parametrize(("value_bytes", "count"), [(100_000, 5000), *((4096, n) for n in range(4800, 5600, 100))])
 @pytest.mark.serial
-def test_a_large_transaction_commits_beside_data(server, value_bytes):
+def test_a_large_transaction_commits_beside_data(server, value_bytes, count):
     value = fill(server, value_bytes)
     with server.connect() as client:
-        assert client.pipeline(transaction(5000))[-1] == [b"OK"] * 5000
-        assert client.call("MGET", "old:0:0", "old:129:0", "new:4999") == [value, value, VALUE]
+        assert client.pipeline(transaction(count))[-1] == [b"OK"] * count
+        assert client.call("MGET", "old:0:0", "old:129:0", f"new:{count - 1}") == [value, value, VALUE]
     assert server.peak_bytes() < GROUP_BYTES
 
 

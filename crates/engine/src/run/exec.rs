@@ -21,6 +21,7 @@ use crate::runner::abort::{irreversible, is_reversible};
 use crate::runner::further_keys::lock_further_keys;
 use crate::runner::locking::{PartitionIds, busy, has_yielded, partitions};
 use crate::runner::role_check::ensure_role_allows;
+use crate::runner::room::spill_for_writes;
 use crate::runner::{Runner, Work};
 use crate::scripts::run::flags_of;
 use crate::types::attributes::{Flags, Scope};
@@ -128,6 +129,9 @@ fn exec(
         return refused(session, &error, out, scratch);
     }
     budget::expect_work(transaction.queued_bytes(), 8);
+    if transaction.flags().has(Flags::DENYOOM) {
+        spill_for_writes(transaction.queued_bytes());
+    }
     let locks_all = scratch.resumed.as_ref().is_some_and(|state| state.locking == Locking::All);
     let mut ids = if locks_all { engine.keyspace.ids().collect() } else { locks(engine.keyspace, &transaction) };
     if ids.is_empty() && session.receipts.is_some() {

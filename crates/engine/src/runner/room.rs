@@ -26,6 +26,8 @@ pub const MEMBER_BYTES: usize = 32;
 
 /// Every process has memory for this much.
 pub const UNCHECKED_BYTES_MAX: usize = 1 << 20;
+/// A transaction copies an argument into its key, into the changes of its partition, and into the record.
+const WRITTEN_COPY_COUNT: usize = 3;
 /// About the time for one argument, or one element of a collection.
 pub(crate) const ELEMENT_NS: usize = 300;
 
@@ -115,6 +117,17 @@ pub(crate) fn ensure_copies_fit(memory: &ReplyMemory, spec: &Spec, args: &Args<'
     }
     expect_work(args.count() * ELEMENT_NS + if is_shared { bytes / 4 } else { bytes * 4 }, 1);
     Ok(())
+}
+
+/// Spills values for a transaction whose writes have `queued_bytes` of arguments. Call it before taking the locks, because the values of a
+/// locked partition cannot spill.
+///
+/// It refuses nothing. The transaction measures what it really takes while it runs.
+pub(crate) fn spill_for_writes(queued_bytes: usize) {
+    let bytes = queued_bytes.saturating_mul(WRITTEN_COPY_COUNT);
+    if budget::UNMEASURED_BYTES_MAX < bytes && budget::can_make_room() {
+        drop(budget::Promise::ask_now(bytes));
+    }
 }
 
 /// Checks a computation on `count` elements that takes `element_bytes` for each.
