@@ -98,7 +98,7 @@ def measure_long_archive(seconds: int) -> None:
     with tempfile.TemporaryDirectory() as place, Server(*archiving(place)) as primary, new_standby(place) as standby:
         primary.start()
         standby.start()
-        chain = wait_until(lambda: next(Path(place).glob("log/*/TIP"), None)).parent
+        chain = wait_until(lambda: next(Path(place).glob("log/*Z/TIP"), None)).parent
         for count in (0, CHUNK_COUNT):
             for start in range(count):
                 (chain / f"{start:016x}.log").touch()

@@ -64,7 +64,7 @@ def target(tmp_path):
 
 def chunk_ranges(target):
     """Returns the start and the end of each chunk of the only archive, in order."""
-    (chain,) = target.glob("log/*")
+    (chain,) = target.glob("log/*Z")
     return [struct.unpack_from("<QQ", path.read_bytes(), 32) for path in sorted(chain.glob("*.log"))]
 
 

@@ -66,12 +66,13 @@ def histories(source, env=None):
 
 
 def chains(target):
-    return sorted(path.parent.name for path in find(target, "log/*/TIP"))
+    return sorted(path.parent.name for path in find(target, "log/*Z/TIP"))
 
 
 def shard_chains(target):
     """Returns the chains of the shards that are in a backup. That of a new shard begins earlier."""
-    return [tip for tip in find(target, "log/shards/*/*/TIP") if any(find(target, f"2*Z/shards/{tip.parents[1].name}"))]
+    tips = find(target, "log/shards/*/*Z/TIP")
+    return [tip for tip in tips if any(find(target, f"2*Z/shards/{tip.parents[1].name}"))]
 
 
 def run_side_by_side(original, twin, kind, db=0):

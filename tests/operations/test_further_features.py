@@ -160,7 +160,7 @@ def test_an_archive_is_restored_only_up_to_the_upgrade(program, start_cluster, t
     assert node.call("SET", "key", "after") == b"OK"
     wait_until_archived(node)
     node.stop()
-    for path in {*archive.glob("log/*/*.log"), *archive.glob("log/*/TIP")} - earlier_chunks:
+    for path in {*archive.glob("log/*/*.log"), *archive.glob("log/*Z/TIP")} - earlier_chunks:
         number = add_next_feature(path)
     assert_refuses(program, number, "restore", archive, "--until", "latest", "--data-dir", tmp_path / "restored")
     assert not (tmp_path / "restored").exists()

@@ -229,7 +229,7 @@ def test_every_shard_is_recovered_to_a_time_across_a_failover(sharded, archive):
     for until, value in [(first, b"first"), (second, b"second"), ("latest", b"third")]:
         with restored(archive, "--until", until) as server:
             assert read(server, keys) == [value] * 4
-    assert len(list(archive.glob("log/shards/*/*/TIP"))) == 3, "no shard has begun a second chain"
+    assert len(list(archive.glob("log/shards/*/*Z/TIP"))) == 3, "no shard has begun a second chain"
 
 
 @pytest.mark.long
